@@ -46,6 +46,8 @@ pub struct Application {
     pub records_drops: bool,
     /// Whether its Rollout may yet take the member back to another version.
     pub may_roll_back: bool,
+    /// Whether its newest revision is still being delivered.
+    pub is_changing: bool,
     /// Set while the member runs an earlier revision than the newest.
     pub gone_back: Option<GoneBack>,
 }
@@ -86,20 +88,15 @@ pub enum Interest {
 /// Dropped objects that wait for another application.
 #[derive(Debug, Clone)]
 pub struct Awaited {
-    pub objects: Objects,
+    /// `None` stands for all that the application drops.
+    pub objects: Option<Vec<Feed>>,
+    /// Whether those that leave an installed chart wait too.
+    pub of_charts: bool,
     pub wait: Wait,
     /// Whether that is merely about to read the commit.
     pub is_unread: bool,
     /// Why that application has failed in the member, if it has.
     pub failure: String,
-}
-
-#[derive(Debug, Clone)]
-pub enum Objects {
-    All,
-    Listed(Vec<Feed>),
-    /// Those that leave an installed chart.
-    OfCharts,
 }
 
 /// A release that is about to be installed or upgraded.

@@ -16,7 +16,7 @@ mod verdict;
 
 pub use crate::cause::Cause;
 pub use crate::facts::{Facts, Holder, Member, Progress};
-pub use crate::hub::{Application, Awaited, GoneBack, Hub, Interest, Objects, Receiver};
+pub use crate::hub::{Application, Awaited, GoneBack, Hub, Interest, Receiver};
 pub use crate::id::{Identity, ObjectId};
 pub use crate::order::Stage;
 pub use crate::rule::{decide, period};

@@ -154,6 +154,11 @@ impl Case<'_> {
         other.is_same_object(&self.id) || other.is_within(self.live)
     }
 
+    /// Returns the release that has had the object last. A manifest keeps the annotations of one that it has left.
+    fn release(&self) -> Option<ObjectId> {
+        marks::installed_by(self.live).filter(|_| meta::annotation(self.live, APPLIED_HASH).is_none())
+    }
+
     fn has_deadline(&self) -> bool {
         retention::deadline(self.live).is_some()
     }
@@ -338,10 +343,18 @@ impl Case<'_> {
         let is_unconfirmed =
             gone_back.is_some_and(|it| !it.confirmed.iter().any(|feed| self.id.is_from_feed(feed)));
         // It ran before the version that failed, and its earlier application has given it up.
-        let has_moved = gone_back.is_some() && meta::annotation(self.live, TAKEN_OVER).is_some();
+        let has_moved = application.gone_back.is_some() && meta::annotation(self.live, TAKEN_OVER).is_some();
+        // What the newest revision's charts render is unknown until they are deployed.
+        let may_be_rendered = self.release().is_some_and(|it| {
+            has_moved
+                || self.row.follows_application
+                    && application.is_changing
+                    && self.hub.wants(&it)
+                    && !self.is_purged()
+        });
         let is_left = is_data && is_unconfirmed && !self.has_deadline();
         let may_return = has_moved || is_data && !is_left || application.may_roll_back && !self.is_purged();
-        if may_return && self.hub.all(&Interest::Newest).any(|it| self.covers(it)) {
+        if may_be_rendered || may_return && self.hub.all(&Interest::Newest).any(|it| self.covers(it)) {
             return Some(Verdict::Stay(Reason::Wanted(application.name.clone())));
         } else if is_left {
             return Some(Verdict::Stay(Reason::StepBack));

@@ -91,9 +91,9 @@ pub(crate) struct Entry {
     /// Likewise, the data that an undo must not delete. It may still be on its way from another Subscription.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) undone: Vec<Value>,
-    /// Set if its Source records drops: the last commits that added to it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) gains: Option<Vec<String>>,
+    /// Whether its Source records drops.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) records_drops: bool,
     /// Its drops that wait, by their keys.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) drops: BTreeMap<String, drops::Drop>,
@@ -293,7 +293,7 @@ impl Snapshot {
                     period: retention::period(object).map(str::to_owned),
                     objects: permitted(Feed::all_from_spec(object)),
                     undone: permitted(retention::undone_data(object)),
-                    gains: drops::Gains::of(object).map(|it| it.commits),
+                    records_drops: drops::Gains::of(object).is_some(),
                     drops: drops::of(object).into_iter().map(|it| (it.key(), it)).collect(),
                     ..Entry::default()
                 },

@@ -37,7 +37,7 @@ pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
     let mut patch = unmark_patch();
     // Its new holder must know that it may delete it.
     if matches!(reason, KeepReason::TakenOver(_)) {
-        for key in [annotations::ORIGIN, retention::PERIOD] {
+        for key in [annotations::ORIGIN, annotations::TAKEN_OVER, retention::PERIOD] {
             meta::ensure_annotations(&mut patch).remove(key);
         }
     } else if let Some(managed) = crate::fields::flux::given_back(live) {

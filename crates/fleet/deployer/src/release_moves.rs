@@ -1,7 +1,7 @@
 //! Moves objects between an application's manifests and its charts, and removes the fields that Helm does not know of.
 
 use distribution::render::base::base_name;
-use fleet_api::annotations::ORIGIN;
+use fleet_api::annotations::{ORIGIN, TAKEN_OVER};
 use fleet_api::apps::Description;
 use fleet_api::kubernetes::SECRETS;
 use futures::future::BoxFuture;
@@ -45,8 +45,11 @@ pub(crate) async fn take(
         let origin = meta::label(&stored.secret, ORIGIN).unwrap_or(markers::ADOPTED);
         let patch = ownership::origin_patch(live, origin);
         machinery::patch::merge_patch(live, &patch);
-        if !is_shared && !is_same_application(&owner.name, &desired.owner.name) && has_object(&stored, live) {
-            return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
+        if !is_shared && !is_same_application(&owner.name, &desired.owner.name) {
+            meta::set_annotation(live, TAKEN_OVER, "true");
+            if has_object(&stored, live) {
+                return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
+            }
         }
     }
     if !is_shared && meta::annotation(live, ORIGIN).is_some() {
@@ -202,17 +205,21 @@ impl Deployer {
         listed.collect()
     }
 
-    /// Returns the manifests of a Description's application and its peers, including those that have not reached the member.
+    /// Returns the manifests of a Description's application, and those of its peers if asked, including those that have not reached the member.
     ///
     /// # Errors
     /// A message if the hub cannot be queried.
-    pub fn manifests_of<'a>(&'a self, description: &'a str) -> BoxFuture<'a, Result<Vec<ObjectId>, String>> {
+    pub fn manifests_of<'a>(
+        &'a self,
+        description: &'a str,
+        with_peers: bool,
+    ) -> BoxFuture<'a, Result<Vec<ObjectId>, String>> {
         Box::pin(async move {
             let demand = self.demand().await?;
             let fed = demand
                 .owner(description)
                 .into_iter()
-                .chain(demand.peers(description))
+                .chain(demand.peers(description).filter(|_| with_peers))
                 .flat_map(|it| &it.objects);
             let listed = self.listed_objects().into_iter();
             let listed = listed.filter(|(_, owner)| is_same_application(owner, description));

@@ -83,7 +83,7 @@ pub const ORIGIN: &str = "apps.tombolo.io/origin";
 /// On an adopted object in a member: the labels and annotations that the deployer added, as comma-separated
 /// `labels/KEY` and `annotations/KEY`. They are removed when the object is released.
 pub const ADDED_METADATA: &str = "apps.tombolo.io/added-metadata";
-/// On an object in a member: `true` if it has moved there from another application, so that a rollback does not delete it.
+/// On an object in a member: `true` if it has moved to its application or release from another owner, so that a rollback does not delete it.
 pub const TAKEN_OVER: &str = "apps.tombolo.io/taken-over";
 /// On an object in a member: a digest of the desired object that was last applied.
 pub const APPLIED_HASH: &str = "apps.tombolo.io/applied-hash";

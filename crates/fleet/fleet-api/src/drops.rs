@@ -48,10 +48,15 @@ impl Gains {
         serde_json::from_str(meta::annotation(subscription, GAINS)?).ok()
     }
 
+    /// Returns whether a build with this digest has charts, and other ones than the application.
+    pub fn differs(&self, charts: &str) -> bool {
+        !charts.is_empty() && charts != self.charts
+    }
+
     /// Returns the gains after a commit.
     #[must_use]
     pub fn after(mut self, commit: &str, adds_objects: bool, charts: String) -> Self {
-        if adds_objects || charts != self.charts && !charts.is_empty() {
+        if adds_objects || self.differs(&charts) {
             self.commits.retain(|it| *it != short_id(commit));
             self.commits.push(short_id(commit));
             self.commits.drain(..self.commits.len().saturating_sub(MAX_GAINS));
@@ -75,6 +80,9 @@ pub struct Drop {
     /// `None` stands for all that the application drops.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<Vec<Feed>>,
+    /// Whether the commit changes a chart. Only the members know what that drops, and it cannot return.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub charts: bool,
     /// While the receivers are not all known, a Source that has yet to read the commit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reader: Option<String>,

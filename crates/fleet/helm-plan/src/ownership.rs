@@ -1,6 +1,6 @@
 //! Reads from a live object whom it belongs to, and builds the patches that give it another owner.
 
-use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP, ORIGIN, OWNED_BY_DESCRIPTION};
+use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP, ORIGIN, OWNED_BY_DESCRIPTION, TAKEN_OVER};
 use fleet_api::retention::GUARDED;
 use machinery::json::items;
 use machinery::meta;
@@ -73,7 +73,7 @@ pub fn origin<'a>(live: &'a Value, default: &'a str) -> &'a str {
 pub fn take_patch(live: &Value, target: &Target, default_origin: &str) -> Value {
     json!({"metadata": {"labels": {MANAGED_BY: "Helm"}, "annotations": {
         RELEASE_NAME: target.name, RELEASE_NAMESPACE: target.namespace,
-        ORIGIN: origin(live, default_origin), RELEASED: null,
+        ORIGIN: origin(live, default_origin), TAKEN_OVER: "true", RELEASED: null,
     }}})
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use distribution::variants;
+use fleet_api::drops::Gains;
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use fleet_api::resolver::{self, Resolver};
@@ -19,6 +20,8 @@ pub struct Difference {
     pub dropped: Vec<Feed>,
     /// Whether some cluster gains one.
     pub adds_objects: bool,
+    /// Whether it changes a chart or its values, so that a release may drop objects.
+    pub changes_charts: bool,
 }
 
 /// The objects of each variant by their identities, or `None` if it is held. Without variants, the one name is empty.
@@ -122,7 +125,12 @@ impl Application<'_> {
             Some(by_identity(retention::undone_data(live).iter())),
         )]
         .into();
+        let has_chart = stored.values().flatten().flatten().any(|it| it.1.is_chart());
         Ok(Difference {
+            changes_charts: has_chart
+                && Gains::of(live)
+                    .unwrap_or_default()
+                    .differs(&directory.charts_digest()),
             dropped: missing(&stored, &built)
                 .union(&missing(&undone, &built))
                 .map(|it| (*it).clone())

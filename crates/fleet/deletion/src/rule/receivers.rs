@@ -6,7 +6,7 @@ use fleet_api::feed::Feed;
 use machinery::meta;
 
 use super::Case;
-use crate::{Awaited, Holder, Member, Objects, Reason, Receiver, Verdict, marks};
+use crate::{Awaited, Holder, Member, Reason, Receiver, Verdict};
 
 impl Case<'_> {
     /// Retained data can be taken over until it expires.
@@ -21,16 +21,14 @@ impl Case<'_> {
     fn awaits_commit(&self, is_data: bool) -> Option<Verdict> {
         let is_listed =
             |it: &Feed| (it.is_chart() || it.name == self.id.key.name) && self.id.is_from_feed(it);
-        let has_left_chart = || marks::installed_by(self.live).is_some_and(|it| self.hub.wants(&it));
+        let has_left_chart = self.release().is_some_and(|it| self.hub.wants(&it));
+        // What a step back takes out of a chart is not from the commit.
+        let is_from_commit = self.row.follows_application || self.hub.application.gone_back.is_none();
         let is_held_by = |it: &&Awaited| {
-            let has_it = match &it.objects {
-                Objects::All => self.row.follows_application,
-                Objects::Listed(all) => self.row.follows_application && all.iter().any(is_listed),
-                Objects::OfCharts => has_left_chart(),
-            };
-            has_it
-                && (is_data || is_kept_for_rollback(self.live) || !it.wait.is_data_only)
-                && !self.keeps_out(&it.failure)
+            let is_dropped = self.row.follows_application
+                && it.objects.as_ref().is_none_or(|all| all.iter().any(is_listed))
+                && (is_data || is_kept_for_rollback(self.live) || !it.wait.is_data_only);
+            (is_dropped || it.of_charts && has_left_chart && is_from_commit) && !self.keeps_out(&it.failure)
         };
         let awaited = self.hub.awaited.iter().find(is_held_by);
         let awaited = awaited.filter(|it| !is_revocation(self.live) || it.is_unread)?;

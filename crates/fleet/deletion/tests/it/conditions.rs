@@ -389,6 +389,52 @@ fn a_rollback_offers_to_purge_only_the_data_that_it_has_created() {
 }
 
 #[test]
+fn what_leaves_a_chart_waits_for_its_commit_and_for_a_revert() {
+    let marks = json!({APPLIED_HASH: null, "meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"});
+    // Whether the upgrade deletes it, and whether a later pass does.
+    for (state, expected) in [
+        ("", [true, true]),
+        ("awaited", [false, false]),
+        ("changing", [true, false]),
+        ("back", [true, true]),
+        ("back awaited", [true, false]),
+        ("taken", [true, true]),
+        ("back taken", [false, false]),
+    ] {
+        let mut live = annotated(ours("Deployment", "web"), marks.clone());
+        let mut world = World::default();
+        let release = (
+            ObjectId::release("shop", "web"),
+            Interest::Demanded("default/a".to_owned()),
+        );
+        world.hub.interests.push(release);
+        world.hub.application.is_changing = state.contains("changing");
+        world.hub.application.gone_back = state.contains("back").then(deletion::GoneBack::default);
+        if state.contains("taken") {
+            meta::set_annotation(&mut live, fleet_api::annotations::TAKEN_OVER, "true");
+        }
+        world
+            .hub
+            .awaited
+            .extend(state.contains("awaited").then(|| deletion::Awaited {
+                objects: Some(Vec::new()),
+                of_charts: true,
+                wait: fleet_api::drops::Wait {
+                    receiver: "default/b".to_owned(),
+                    is_data_only: true,
+                },
+                is_unread: false,
+                failure: String::new(),
+            }));
+        assert_eq!(
+            [Cause::Upgrade, Cause::Drop].map(|it| world.deletes(it, &live)),
+            expected,
+            "{state}"
+        );
+    }
+}
+
+#[test]
 fn a_roots_namespace_waits_for_the_workloads_that_the_old_tool_has_delivered() {
     let labels = json!({"kustomize.toolkit.fluxcd.io/namespace": "flux-system", "kustomize.toolkit.fluxcd.io/name": "held"});
     let mut world = World::new([&with(

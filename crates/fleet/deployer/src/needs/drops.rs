@@ -1,10 +1,10 @@
 //! Adds to the [`Hub`] the drops that wait for the rest of their commits, and those that return. Pure.
 
-use deletion::{Awaited, Hub, Interest, ObjectId, Objects};
+use deletion::{Awaited, Hub, Interest, ObjectId};
 use distribution::render::base::base_name;
 use fleet_api::annotations::{MOVED_OBJECTS, OVERRIDES};
 use fleet_api::apps::{Description, DescriptionPhase};
-use fleet_api::drops::{self, Wait};
+use fleet_api::drops;
 use machinery::meta;
 use serde_json::Value;
 
@@ -15,7 +15,8 @@ pub(super) fn add(state: &HubState<'_>, hub: &mut Hub) {
     let Some(own) = state.demand.owner(&state.owner.name) else {
         return;
     };
-    hub.application.records_drops = own.gains.is_some() && own.placement != Placement::No;
+    hub.application.records_drops = own.records_drops && own.placement != Placement::No;
+    hub.application.is_changing = own.gone_back.is_none() && (own.is_changing || own.may_roll_back);
     // A deleted Description is no longer updated.
     let description = descriptions(state, own).min_by_key(|it| meta::is_deleting(it));
     let progress = description.map(drops::progress).unwrap_or_default();
@@ -26,20 +27,15 @@ pub(super) fn add(state: &HubState<'_>, hub: &mut Hub) {
             .any(|key| meta::annotation(it, key).is_some())
     });
     for (key, drop) in &own.drops {
-        let objects = drop
-            .objects
-            .clone()
-            .filter(|_| !is_renamed)
-            .map_or(Objects::All, Objects::Listed);
         let wait = progress.get(key).cloned().unwrap_or_else(|| drop.initial_wait());
         hub.awaited.extend(wait.map(|wait| Awaited {
             is_unread: drop.reader.is_some() && drop.receivers.is_empty(),
             failure: failures(state, |name| drop.receivers.iter().any(|it| it.name == name)),
-            objects,
+            objects: drop.objects.clone().filter(|it| !is_renamed || it.is_empty()),
+            of_charts: drop.charts,
             wait,
         }));
     }
-    hub.awaited.extend(of_charts(state, own));
     if own.gone_back.is_some() {
         add_returning(state, own, hub);
     }
@@ -65,28 +61,6 @@ fn failures(state: &HubState<'_>, is_named: impl Fn(&str) -> bool) -> String {
         .filter(|it| it.phase() == DescriptionPhase::Failure)
         .filter_map(|it| it.reason())
         .collect()
-}
-
-/// No Source knows what a changed chart drops, nor can it bring that back. So it waits until the applications that the same commit
-/// has added to are stable.
-fn of_charts<'a>(state: &'a HubState<'a>, own: &'a Entry) -> impl Iterator<Item = Awaited> {
-    // Its first commit has dropped nothing.
-    let commit = own.gains.iter().flatten().skip(1).last();
-    let is_applied = |it: &Value| Description::view(it).is_observed() && Description::view(it).is_success();
-    let receivers = state.demand.peers(&state.owner.name).filter(move |peer| {
-        peer.placement == Placement::Certain
-            && peer.gains.iter().flatten().any(|it| Some(it) == commit)
-            && (peer.is_behind() || peer.base.is_none() || !descriptions(state, peer).all(is_applied))
-    });
-    receivers.map(|peer| Awaited {
-        objects: Objects::OfCharts,
-        wait: Wait {
-            receiver: peer.namespaced_name(),
-            is_data_only: false,
-        },
-        is_unread: false,
-        failure: failures(state, |it| it == peer.namespaced_name()),
-    })
 }
 
 /// A receiver that goes back leaves what it has taken over, because its earlier application is about to deliver that again.

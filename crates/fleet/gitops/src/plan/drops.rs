@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use application::source::Difference;
 use fleet_api::apps::Subscription;
 use fleet_api::drops::{Drop, Gains, Receiver, short_id};
 use fleet_api::kstatus::Health;
@@ -65,7 +66,7 @@ pub(crate) enum Sibling {
 /// Returns the drop of a commit that follows `since`. Its objects would return from the version that a rollback would restore.
 pub(crate) fn new(
     since: &str,
-    objects: Vec<fleet_api::feed::Feed>,
+    difference: &Difference,
     subscription: &Value,
     rollouts: &[Arc<Value>],
 ) -> Drop {
@@ -73,10 +74,14 @@ pub(crate) fn new(
         let status = Rollout::view(it).status();
         status.revision_of(status.stable_version()?)
     });
+    let earlier = stable.or(Name::current(subscription));
     Drop {
         since: since.to_owned(),
-        revision: stable.or(Name::current(subscription)).map(|it| it.number),
-        objects: Some(objects),
+        revision: earlier
+            .filter(|_| !difference.dropped.is_empty())
+            .map(|it| it.number),
+        objects: Some(difference.dropped.clone()),
+        charts: difference.changes_charts,
         reader: Some(meta::namespaced_name(subscription)),
         ..Drop::default()
     }

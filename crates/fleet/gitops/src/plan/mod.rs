@@ -239,8 +239,8 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
         Decision::ApplyToHub(revision).into()
     } else if is_forced || !snapshot.has_delivered {
         let difference = Difference {
-            dropped: Vec::new(),
             adds_objects: true,
+            ..Difference::default()
         };
         Decision::Apply(revision, difference).into()
     } else {

@@ -69,7 +69,7 @@ fn trace(world: &Value) -> String {
             Fact::Difference => {
                 snapshot.difference = Some(Difference {
                     dropped: Vec::new(),
-                    adds_objects: false,
+                    ..Difference::default()
                 })
             }
         }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use application::source::Difference;
 use clock::MutexExt as _;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::drops::{self, Drop, Receiver};
-use fleet_api::feed::Feed;
 use k8s_client::ObjectKey;
 use k8s_client::controller::{Action, Plan};
 use machinery::meta;
@@ -29,19 +29,23 @@ fn key_of(name: &str) -> ObjectKey {
 
 impl Pass<'_> {
     /// Precedes the apply, so that no cluster sees the objects go without the record. A forced sync ends all waits.
-    pub(super) async fn record_drop(&mut self, objects: Vec<Feed>, remote: &Remote<'_>) -> Result<(), Stop> {
+    pub(super) async fn record_drop(
+        &mut self,
+        difference: &Difference,
+        remote: &Remote<'_>,
+    ) -> Result<(), Stop> {
         let Some(subscription) = self.cached_subscription() else {
             return Ok(());
         };
         if plan::is_forced(self.source) {
             return self.write_drops(&subscription, Vec::new()).await;
-        } else if objects.is_empty() {
+        } else if difference.dropped.is_empty() && !difference.changes_charts {
             return Ok(());
         }
         let since = self.state.applied.as_ref().map_or("", |it| &it.id);
         let mut new = plan::drops::new(
             since,
-            objects,
+            difference,
             &subscription,
             &self.reconciler.rollouts.find(self.key),
         );

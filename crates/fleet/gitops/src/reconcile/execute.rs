@@ -28,7 +28,7 @@ impl Pass<'_> {
                 return Err(cause.map_or(Stop::Busy, Stop::Blocked));
             }
             Decision::Apply(revision, difference) => {
-                self.record_drop(difference.dropped, remote).await?;
+                self.record_drop(&difference, remote).await?;
                 self.apply(remote, &revision, difference.adds_objects).await?;
                 self.read_back(revision).await?
             }

@@ -147,7 +147,12 @@ impl Pass<'_> {
         if !run.leftovers.dropped.is_empty() || base.iter().any(|it| !lists(&rendered, it)) {
             run.deletions.of_charts = self.rendered_by_siblings().await?;
             if let Some(owner) = meta::controller(&self.release) {
-                let manifests = self.controller.config.deployer.manifests_of(&owner.name).await;
+                let manifests = self
+                    .controller
+                    .config
+                    .deployer
+                    .manifests_of(&owner.name, false)
+                    .await;
                 run.deletions.of_manifests = manifests.map_err(PassError::Waiting)?;
             }
         }

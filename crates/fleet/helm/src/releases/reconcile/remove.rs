@@ -133,7 +133,7 @@ impl Pass<'_> {
                 .controller
                 .config
                 .deployer
-                .manifests_of(&owner.name)
+                .manifests_of(&owner.name, true)
                 .await
                 .unwrap_or_default();
             self.patch_objects(target, stored.omitted(), |_, live| {

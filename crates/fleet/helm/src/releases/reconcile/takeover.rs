@@ -221,7 +221,21 @@ impl Pass<'_> {
                 let origin = meta::label(&left.secret, ORIGIN).unwrap_or(ADOPTED);
                 return Ok(Some(Claim::Granted(origin.to_owned())));
             }
-            return Ok(lists(&ids(&stored), id).then_some(denied));
+            if !lists(&ids(&stored), id) {
+                return Ok(None);
+            }
+            // A commit that moves it may reach this chart first.
+            let demand = config.deployer.demand().await.map_err(PassError::Waiting)?;
+            let mut owners = users.iter().filter_map(|it| meta::controller(it));
+            return Ok(Some(
+                if owners.any(|it| demand.are_peers(&it.name, description)) {
+                    Claim::Pending(format!(
+                        "belongs to release {other}; remove it from one of the charts"
+                    ))
+                } else {
+                    denied
+                },
+            ));
         };
         let origin = stored.as_ref().map_or(ADOPTED, |it| markers::origin(sibling, it));
         Ok(Some(match self.rendering(meta::name(sibling)).await? {
