@@ -104,6 +104,12 @@ impl Entry {
         format!("{}/{}", self.namespace, self.name)
     }
 
+    /// Returns whether its newest revision has an object or release.
+    fn has(&self, id: &ObjectId) -> bool {
+        let mut objects = self.objects.iter().filter_map(ObjectId::from_json);
+        objects.any(|it| it.is_same_object(id))
+    }
+
     /// Returns whether its Descriptions lack its newest revision, or may lose it again.
     pub(crate) fn is_behind(&self) -> bool {
         self.is_changing
@@ -195,12 +201,16 @@ impl Demand {
     /// Whether a Description's Subscription has dropped an object or release, so that another may take it over. The Description
     /// lags while it waits for a wave or a dependency, which in turn may be waiting for that object.
     pub fn has_dropped(&self, description: &str, id: &ObjectId) -> bool {
-        self.owner(description).is_some_and(|entry| {
-            let mut objects = entry.objects.iter().filter_map(ObjectId::from_json);
-            entry.placement != Placement::No
-                && entry.gone_back.is_none()
-                && !objects.any(|it| it.is_same_object(id))
-        })
+        self.owner(description)
+            .is_some_and(|it| it.placement != Placement::No && it.gone_back.is_none() && !it.has(id))
+    }
+
+    /// Whether a commit has moved an object or release to a peer, and a Description lists it only because it waits for that commit
+    /// or was rolled back. The peer's content is then no conflict.
+    pub fn has_given(&self, from: &str, to: &str, id: &ObjectId) -> bool {
+        self.are_peers(from, to)
+            && self.owner(from).is_some_and(|it| it.is_behind() && !it.has(id))
+            && self.owner(to).is_some_and(|it| it.has(id))
     }
 
     /// Whether the Subscription of a Helm Description has dropped one of its releases.

@@ -1,6 +1,7 @@
 //! The Description controller: applies, prunes and removes objects, and reports their status.
 
 mod confirm;
+mod conflicts;
 mod deploy;
 mod job_records;
 mod lost;

@@ -153,7 +153,7 @@ impl Content {
         }
     }
 
-    fn visible(&self) -> Option<Value> {
+    pub(super) fn visible(&self) -> Option<Value> {
         match self {
             Self::Full(object) => Some(object.clone()),
             Self::Digest(reference) => Entry::Reference(reference.clone()).into_visible(),
@@ -189,7 +189,7 @@ impl Content {
     }
 
     /// Returns the fields that differ. For an object that is not stored in full, it reports only whether it differs.
-    fn diff(&self, new: &Self) -> Vec<Field> {
+    pub(super) fn diff(&self, new: &Self) -> Vec<Field> {
         if let (Self::Full(old), Self::Full(new)) = (self, new) {
             return fields::diff(old, new);
         }

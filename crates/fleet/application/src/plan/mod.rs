@@ -10,6 +10,7 @@ mod dry_run;
 mod error;
 pub mod fields;
 pub mod live;
+mod moves;
 mod note;
 mod remaining;
 mod render;
@@ -466,6 +467,16 @@ impl Edits {
                 };
                 plan.notes
                     .extend(finder.notes(&plan.clusters, &planned, &others).await);
+                for giver in &others {
+                    if let Err(error) =
+                        moves::show_edits(hub, &hub_objects, giver, &planned, &mut plan.clusters).await
+                    {
+                        let (name, cause) = (&giver.name, runtime::Chain(&error));
+                        plan.notes.push(Note::Remark(format!(
+                            "The edits of what moves from Subscription {name} are not shown: {cause}."
+                        )));
+                    }
+                }
                 descriptions.insert(meta::namespaced_name(&subscription), planned);
                 if let Some(helm) = &options.helm {
                     let mut renderer = charts::Renderer {

@@ -52,6 +52,8 @@ pub(super) struct Other {
     /// The namespaces of its clusters.
     pub(super) clusters: BTreeSet<String>,
     pub(super) feeds: Vec<Feed>,
+    /// What the same commit takes from it.
+    pub(super) dropped: Vec<Feed>,
     /// The digest of its charts.
     charts: String,
     /// Whether the same commit adds objects to it, or changes its charts.
@@ -74,6 +76,7 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]
                 .collect(),
             feeds: Resolver::new(it).objects(),
             charts: Gains::of(it).unwrap_or_default().charts,
+            dropped: Vec::new(),
             gains: false,
         }
     }));
@@ -88,6 +91,11 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]
         if let Some(other) = all.iter_mut().find(|it| it.name == name) {
             other.gains = !fleet_api::feed::obsolete(&feeds, &other.feeds).is_empty()
                 || !charts.is_empty() && *charts != other.charts;
+            other.dropped = Vec::from_iter(
+                fleet_api::feed::obsolete(&other.feeds, &feeds)
+                    .into_iter()
+                    .cloned(),
+            );
             other.feeds = feeds;
         } else if let Ok(selector) = LabelSelector::from_value(Source::view(source).spec().cluster_selector())
         {
@@ -100,6 +108,7 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]
                 name,
                 clusters,
                 charts: charts.clone(),
+                dropped: Vec::new(),
                 gains: !feeds.is_empty(),
                 feeds,
             });

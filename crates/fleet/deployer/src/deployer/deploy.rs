@@ -16,6 +16,7 @@ use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::conflicts::Yielding;
 use super::sequence::Work;
 use super::{Deployer, POLL_PERIOD};
 use crate::apply::{Context, DescriptionExists, Reconciled};
@@ -86,9 +87,6 @@ impl Pass {
     }
 }
 
-/// A Description that must give up one object or, with `None`, all.
-pub(super) type Yielding = (ObjectKey, Option<ObjectId>);
-
 impl Deployer {
     /// Applies the desired objects, prunes the others and reports the status.
     pub(super) async fn deploy(
@@ -138,6 +136,7 @@ impl Deployer {
         if !yielding.is_empty() {
             pass = self.apply_all(Work { yielding, ..work }).await;
         }
+        Box::pin(self.share_given(description, &mut pass)).await;
         Box::pin(self.record_jobs(work, &pass)).await;
         for problem in &problems {
             if let Problem::Unavailable { id, .. } = problem {
@@ -226,52 +225,6 @@ impl Deployer {
             Ok(None) if !finished::runs_once(id) => ObjectState::NotOwned,
             Ok(_) | Err(_) => ObjectState::Unknown,
         }
-    }
-
-    /// Returns the Descriptions that own objects this one needs, and must give them up. A Subscription that selects the
-    /// cluster wins over one that does not, then one of no Team over a Team's, and then one that has not dropped the object.
-    async fn yielding_owners(
-        &self,
-        key: &ObjectKey,
-        description: &Value,
-        problems: &[Problem],
-    ) -> Vec<Yielding> {
-        let mut conflicts = Vec::new();
-        for problem in problems {
-            if let Problem::OwnedByAnother { id, other } = problem {
-                conflicts.push((other, id));
-            }
-        }
-        if conflicts.is_empty() {
-            return Vec::new();
-        }
-        // If the demand is unavailable, the conflict remains and is retried.
-        let Ok(demand) = self.demand().await else {
-            return Vec::new();
-        };
-        let rank = |it: &Value| (demand.yields(meta::name(it)), teams::of(it).is_some());
-        let yielding = |(other, id): (&ObjectKey, &ObjectId)| {
-            // A Team keeps its namespaces and bindings.
-            let owner = self
-                .descriptions
-                .get_key(other)
-                .filter(|it| teams::set_up_by(it).is_none())?;
-            // The feeds do not tell what a chart has, so its objects pass only once it has dropped them.
-            let is_in_chart = |it: &Value| {
-                fleet_api::apps::Description::view(it).is_helm()
-                    && self.parking.get(id).is_none()
-                    && !demand.has_dropped_charts(it)
-            };
-            let [ours, theirs] = [description, &owner].map(|it| {
-                (
-                    rank(it),
-                    !is_in_chart(it) && demand.has_dropped(meta::name(it), id),
-                )
-            });
-            (other != key && !self.is_paused(other) && ours < theirs)
-                .then(|| (other.clone(), (ours.0 == theirs.0).then(|| id.clone())))
-        };
-        conflicts.into_iter().filter_map(yielding).collect()
     }
 
     /// Resolves entries into desired objects. Failures are appended to `problems`.

@@ -13,7 +13,8 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::Deployer;
-use super::deploy::{Pass, Resolved, Yielding};
+use super::conflicts::Yielding;
+use super::deploy::{Pass, Resolved};
 use crate::desired::Desired;
 use crate::outcome::{self, ObjectState, Observed, Problem};
 use crate::plan::{self, ObjectId};

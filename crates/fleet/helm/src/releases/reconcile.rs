@@ -50,6 +50,14 @@ use crate::pull::Chart;
 
 /// The polling interval for a release that another process has locked.
 const LOCK_POLL: Duration = Duration::from_secs(10);
+
+/// Whose content a release gets.
+#[derive(PartialEq, Eq)]
+enum Owner {
+    Own,
+    /// A commit has given the release to another application, so this one only reports its state.
+    Peer,
+}
 /// The delay after the first failure. It doubles each time.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
 /// The maximum delay after a failed operation, each of which adds a revision and may restart pods.
@@ -239,7 +247,14 @@ impl Pass<'_> {
         let (config, desired) = (self.controller.config, DesiredRelease::from_release(&opened)?);
         self.mask_values(&desired.values);
         let target = &desired.target;
-        self.check_owner(&desired).await?;
+        if self.check_owner(&desired).await? == Owner::Peer {
+            let stored = self.read(target).await?;
+            let stored =
+                stored.ok_or_else(|| PassError::Waiting(format!("release {target} is being moved")))?;
+            self.report_deployed(target, &stored, deployer::ReleaseDrift::default())
+                .await?;
+            return Ok(Outcome::After(LOCK_POLL));
+        }
         let mut stored = if Target::claimed_by(&self.release).as_ref() == Some(target) {
             self.read(target).await?
         } else {
@@ -330,7 +345,7 @@ impl Pass<'_> {
     }
 
     /// Fails if another HelmRelease owns the release with a different chart or values.
-    async fn check_owner(&self, desired: &DesiredRelease) -> Result<(), PassError> {
+    async fn check_owner(&self, desired: &DesiredRelease) -> Result<Owner, PassError> {
         let mut all = self.controller.releases.list();
         all.retain(|it| Target::from_release(it).as_ref() == Ok(&desired.target));
         for release in &mut all {
@@ -339,7 +354,7 @@ impl Pass<'_> {
             }
         }
         if !plan::is_contested(&all, desired) {
-            return Ok(());
+            return Ok(Owner::Own);
         }
         let demand = self
             .controller
@@ -364,8 +379,16 @@ impl Pass<'_> {
                 })
         };
         let Some(owner) = plan::other_owner(&all, &self.release, desired, yields) else {
-            return Ok(());
+            return Ok(Owner::Own);
         };
+        let other = all
+            .iter()
+            .find(|it| meta::name(it) == owner)
+            .and_then(|it| meta::controller(it));
+        let descriptions = meta::controller(&self.release).zip(other);
+        if descriptions.is_some_and(|(from, to)| demand.has_given(&from.name, &to.name, &id)) {
+            return Ok(Owner::Peer);
+        }
         let target = &desired.target;
         let message =
             format!("release {target} belongs to HelmRelease {owner}, which has a different chart or values");
@@ -656,8 +679,18 @@ impl Pass<'_> {
             return Err(PassError::Waiting("its hooks must run after a repair".to_owned()));
         }
         self.mark(stored, &self.origin, Some(&inputs)).await?;
-        let workloads = self.read_workloads(&desired.target, stored).await?;
-        self.write_status(&State::Deployed, Some((&desired.target, Some(stored))))
+        self.report_deployed(&desired.target, stored, drift).await?;
+        Ok(Outcome::After(next_check))
+    }
+
+    async fn report_deployed(
+        &mut self,
+        target: &Target,
+        stored: &StoredRevision,
+        drift: deployer::ReleaseDrift,
+    ) -> Result<(), PassError> {
+        let workloads = self.read_workloads(target, stored).await?;
+        self.write_status(&State::Deployed, Some((target, Some(stored))))
             .await?;
         self.record(Record {
             generation: generation(&self.release),
@@ -672,7 +705,7 @@ impl Pass<'_> {
             .locked()
             .remove(meta::name(&self.release));
         self.requeue_dependents();
-        Ok(Outcome::After(next_check))
+        Ok(())
     }
 
     async fn read_workloads(
