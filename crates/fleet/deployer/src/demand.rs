@@ -303,7 +303,7 @@ impl Snapshot {
                     period: retention::period(object).map(str::to_owned),
                     objects: permitted(Feed::all_from_spec(object)),
                     undone: permitted(retention::undone_data(object)),
-                    records_drops: drops::Gains::of(object).is_some(),
+                    records_drops: drops::Changes::of(object).is_some(),
                     drops: drops::of(object).into_iter().map(|it| (it.key(), it)).collect(),
                     ..Entry::default()
                 },

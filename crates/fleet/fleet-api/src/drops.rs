@@ -1,6 +1,6 @@
-//! A commit's drops go last: objects that leave one application wait for the *receivers*, the others that the commit adds to.
+//! A commit's drops go last: objects that leave one application wait for the *receivers*, the others that the commit changes.
 //!
-//! A Source notes its [`Gains`] and each waiting [`Drop`] on its Subscription. The controllers note on each Description how far the
+//! A Source notes its [`Changes`] and each waiting [`Drop`] on its Subscription. The controllers note on each Description how far the
 //! receivers are in that cluster ([`Progress`]), and the deployer keeps the objects until then.
 
 use std::collections::BTreeMap;
@@ -14,8 +14,8 @@ use crate::feed::Feed;
 
 /// In `ManagedCluster.status.features`: the agent keeps the objects of a [`Drop`].
 pub const FEATURE: &str = "waiting-drops";
-/// On a Subscription: its [`Gains`].
-pub const GAINS: &str = "apps.tombolo.io/gains";
+/// On a Subscription: its [`Changes`].
+pub const CHANGES: &str = "apps.tombolo.io/changes";
 /// On a Subscription: a list of [`Drop`]s.
 pub const WAITING: &str = "apps.tombolo.io/waiting-drops";
 /// On a Description: the [`Progress`].
@@ -25,13 +25,13 @@ const RELABELED: &str = "relabeled.apps.tombolo.io/";
 
 /// The most bytes that a Subscription's drops take with their lists of objects.
 const MAX_BYTES: usize = 48 << 10;
-const MAX_GAINS: usize = 5;
+const MAX_CHANGES: usize = 5;
 
-/// What commits have added to an application.
+/// What commits have changed in an application.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Gains {
-    /// The [short IDs](short_id) of the last commits that added objects or changed a chart, oldest first.
+pub struct Changes {
+    /// The [short IDs](short_id) of the last commits that changed it, oldest first.
     pub commits: Vec<String>,
     /// A digest of its charts and their values.
     pub charts: String,
@@ -42,26 +42,18 @@ pub fn short_id(id: &str) -> String {
     id.trim_start_matches("sha256:").chars().take(10).collect()
 }
 
-impl Gains {
+impl Changes {
     /// Returns `None` unless a Source that records drops has applied the Subscription.
     pub fn of(subscription: &Value) -> Option<Self> {
-        serde_json::from_str(meta::annotation(subscription, GAINS)?).ok()
+        serde_json::from_str(meta::annotation(subscription, CHANGES)?).ok()
     }
 
-    /// Returns whether a build with this digest has charts, and other ones than the application.
-    pub fn differs(&self, charts: &str) -> bool {
-        !charts.is_empty() && charts != self.charts
-    }
-
-    /// Returns the gains after a commit.
-    #[must_use]
-    pub fn after(mut self, commit: &str, adds_objects: bool, charts: String) -> Self {
-        if adds_objects || self.differs(&charts) {
-            self.commits.retain(|it| *it != short_id(commit));
-            self.commits.push(short_id(commit));
-            self.commits.drain(..self.commits.len().saturating_sub(MAX_GAINS));
-        }
-        Self { charts, ..self }
+    /// Notes that a commit changes the application.
+    pub fn add(&mut self, commit: &str) {
+        self.commits.retain(|it| *it != short_id(commit));
+        self.commits.push(short_id(commit));
+        self.commits
+            .drain(..self.commits.len().saturating_sub(MAX_CHANGES));
     }
 }
 
@@ -257,17 +249,9 @@ mod tests {
     }
 
     #[test]
-    fn only_an_addition_or_a_changed_chart_is_a_gain() {
-        let mut gains = Gains::default();
-        for (commit, adds, charts) in [
-            ("a", true, ""),
-            ("b", false, ""),
-            ("c", false, "1"),
-            ("d", false, "1"),
-            ("e", false, ""),
-        ] {
-            gains = gains.after(commit, adds, charts.to_owned());
-        }
-        assert_eq!(gains.commits, ["a", "c"]);
+    fn only_the_last_commits_are_kept() {
+        let mut changes = Changes::default();
+        "a b c d e f c".split(' ').for_each(|it| changes.add(it));
+        assert_eq!(changes.commits, ["b", "d", "e", "f", "c"]);
     }
 }

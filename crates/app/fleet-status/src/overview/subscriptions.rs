@@ -572,6 +572,9 @@ fn rollout_problem(rollout: &Value, subscription: Option<&Value>) -> Option<Prob
         && Rollout::view(rollout).status().stable_version().is_none()
         && let Some(subscription) = subscription
     {
+        problem.causes.push(
+            "it has no earlier version to go back to; fix or revert the change that added it".to_owned(),
+        );
         problem.hint(
             "Run failed Jobs again",
             format!("tombolo sync {}", cli_args(subscription)),

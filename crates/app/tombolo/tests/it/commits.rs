@@ -2,28 +2,41 @@
 
 use e2e::Up;
 use e2e::cli::{eventually, expect};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::revisions::{await_value, own, settings, write};
 use super::{bench, git};
 
-#[test]
-fn an_object_moves_with_an_edit_while_its_old_application_is_rolled_back() {
+fn commit(up: &Up) {
+    git(up, "-C deploy add .");
+    git(up, "-C deploy commit -m change");
+}
+
+fn deliver(up: &Up) {
+    commit(up);
+    expect(up, "source sync a --wait=false", 0, &[]);
+    expect(up, "source sync b --wait=false", 0, &[]);
+}
+
+fn plan(up: &Up, name: &str, part: &str) -> String {
+    expect(up, &format!("plan -f deploy --subscription {name}"), 1, &[part])
+}
+
+/// Delivers the Sources `a`, which needs approvals, and `b`. `owner` has the ConfigMap `moved` in `more.yaml`.
+fn start(owner: &str) -> Up {
     let up = Up::start(&bench(), &["--members", "2", "--allow-local-sources"]);
     git(&up, "init -b main deploy");
-    let commit = || {
-        git(&up, "-C deploy add .");
-        git(&up, "-C deploy commit -m change");
-    };
     let waves = json!({"subscription": "a", "waves": [{"name": "all", "count": 2, "approval": true}]});
+    let mut rollout = own("Rollout", "a", &waves);
+    rollout["metadata"]["annotations"] = json!({"apps.tombolo.io/fail-fast": "true"});
+    write(&up, "deploy/a/a.yaml", &[settings("a", "1"), rollout]);
+    write(&up, "deploy/b/b.yaml", &[settings("b", "1")]);
     write(
         &up,
-        "deploy/a/a.yaml",
-        &[settings("a", "1"), own("Rollout", "a", &waves)],
+        &format!("deploy/{owner}/more.yaml"),
+        &[settings("moved", "one")],
     );
-    write(&up, "deploy/b/b.yaml", &[settings("b", "1")]);
-    write(&up, "deploy/a/more.yaml", &[settings("moved", "one")]);
-    commit();
+    commit(&up);
     let url = up.folder.path().join("deploy");
     for name in ["a", "b"] {
         expect(
@@ -35,32 +48,64 @@ fn an_object_moves_with_an_edit_while_its_old_application_is_rolled_back() {
     }
     eventually(&up, "rollout approve a", 0, &[]);
     eventually(&up, "get rollout a", 0, &["Complete"]);
+    await_value(&up, "moved", ["one", "one"]);
+    up
+}
 
-    write(&up, "deploy/b/more.yaml", &[settings("moved", "two")]);
-    let plan =
-        |name: &str, parts: &[&str]| expect(&up, &format!("plan -f deploy --subscription {name}"), 1, parts);
-    plan(
-        "b",
-        &["default/moved has different content in Subscription default/a"],
-    );
-    let failing = json!({"apiVersion": "batch/v1", "kind": "Job",
+fn failing_job() -> Value {
+    json!({"apiVersion": "batch/v1", "kind": "Job",
         "metadata": {"name": "check", "annotations": {"apps.tombolo.io/run": "after"}},
         "spec": {"backoffLimit": 0, "template": {
-            "metadata": {"annotations": {"members.tombolo.io/fail": "Error"}},
+            "metadata": {"annotations": {"members.tombolo.io/exit-after": "200ms", "members.tombolo.io/exit-code": "1"}},
             "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "check"}]},
         }},
-    });
-    write(&up, "deploy/a/more.yaml", &[failing]);
-    plan("a", &["default/moved moves to default/b"]);
-    let shown = plan("b", &["one -> two"]);
+    })
+}
+
+#[test]
+fn an_object_moves_with_an_edit_while_its_old_application_is_rolled_back() {
+    let up = start("a");
+    write(&up, "deploy/b/more.yaml", &[settings("moved", "two")]);
+    plan(
+        &up,
+        "b",
+        "default/moved has different content in Subscription default/a",
+    );
+    write(&up, "deploy/a/more.yaml", &[failing_job()]);
+    plan(&up, "a", "default/moved moves to default/b");
+    let shown = plan(&up, "b", "one -> two");
     assert!(!shown.contains("different content"), "{shown}");
 
-    commit();
-    expect(&up, "source sync a --wait=false", 0, &[]);
-    expect(&up, "source sync b --wait=false", 0, &[]);
+    deliver(&up);
     await_value(&up, "moved", ["two", "two"]);
     eventually(&up, "rollout approve a", 0, &[]);
     eventually(&up, "get rollout a", 0, &["RolledBack"]);
     eventually(&up, "status", 0, &["2/2 available"]);
     await_value(&up, "moved", ["two", "two"]);
+}
+
+#[test]
+fn a_drop_waits_for_an_application_that_the_commit_only_edits() {
+    let up = start("b");
+    std::fs::remove_file(up.folder.path().join("deploy/b/more.yaml")).unwrap();
+    let path = up.folder.path().join("deploy/a/a.yaml");
+    std::fs::write(
+        &path,
+        std::fs::read_to_string(&path)
+            .unwrap()
+            .replace(r#""v":"1""#, r#""v":"2""#),
+    )
+    .unwrap();
+    plan(&up, "b", "default/moved, after default/a");
+
+    deliver(&up);
+    eventually(
+        &up,
+        "status",
+        0,
+        &["member-1, member-2: ConfigMap default/moved stays until default/a"],
+    );
+    eventually(&up, "rollout approve a", 0, &[]);
+    await_value(&up, "a", ["2", "2"]);
+    eventually(&up, "status", 0, &["No problems"]);
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::compare::{ChangeKind, ClusterChange, Content, by_namespace, identity};
 use super::dry_run::{HubObjects, SimulationConfig, simulate};
 use super::remaining::Other;
-use super::{Intent, Note, PlanOptions, Sibling, read_live_state};
+use super::{Intent, Note, Plan, PlanOptions, Sibling, read_live_state};
 use crate::Error;
 use crate::source::Application;
 
@@ -70,7 +70,7 @@ impl Finder<'_> {
     async fn descriptions(&self, name: &str) -> Result<Vec<Arc<Value>>, Error> {
         let is_named = |it: &Value| meta::namespaced_name(it) == name;
         if let Some(sibling) = self.options.siblings.iter().find(|it| is_named(&it.source))
-            && let Some(planned) = self.plan_sibling(sibling).await?.remove(name)
+            && let Some(planned) = self.plan_sibling(sibling, None).await?.descriptions.remove(name)
         {
             return Ok(planned);
         }
@@ -82,7 +82,11 @@ impl Finder<'_> {
     }
 
     /// The recursion ends, because a sibling is planned without its own siblings.
-    fn plan_sibling<'a>(&'a self, sibling: &'a Sibling) -> BoxFuture<'a, Result<super::Descriptions, Error>> {
+    pub(super) fn plan_sibling<'a>(
+        &'a self,
+        sibling: &'a Sibling,
+        helm: Option<helm::Helm>,
+    ) -> BoxFuture<'a, Result<Plan, Error>> {
         Box::pin(async move {
             let application = Application::new(self.hub, &sibling.source);
             let (hub, objects, subscribe) = application.prepare(sibling.directory.clone()).await?;
@@ -90,11 +94,10 @@ impl Finder<'_> {
                 placement: self.options.placement.clone(),
                 now: self.options.now,
                 subscribe: Some(subscribe),
+                helm,
                 ..PlanOptions::default()
             };
-            Ok(super::plan(&hub, objects, Intent::Apply, &options)
-                .await?
-                .descriptions)
+            super::plan(&hub, objects, Intent::Apply, &options).await
         })
     }
 }

@@ -487,6 +487,8 @@ impl Edits {
                         rendered: std::collections::BTreeMap::new(),
                     };
                     renderer.expand(&mut plan).await;
+                    remaining::mark_moves(&mut plan.clusters, &others);
+                    moves::mark_moves_into_charts(&finder, &others, &mut plan.clusters).await;
                 }
                 remaining::mark_namespaces(&mut plan.clusters, &others, &hub_objects.templates);
                 plan.notes.extend(charts::data_notes(&plan.clusters));

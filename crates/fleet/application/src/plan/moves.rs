@@ -1,4 +1,4 @@
-//! Shows what a commit edits in the objects that it moves to a Subscription.
+//! Completes the moves of a commit: what it edits in the objects that a Subscription gets, and what other charts take.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::compare::{ChangeKind, ClusterChange, ObjectChange, by_namespace, identity};
+use super::conflicts::Finder;
 use super::dry_run::HubObjects;
 use super::read_live_state;
 use super::remaining::Other;
@@ -64,4 +65,35 @@ pub(super) async fn show_edits(
         }
     }
     Ok(())
+}
+
+/// Turns removals into moves where the commit adds the object to a chart of another Source.
+pub(super) async fn mark_moves_into_charts(
+    finder: &Finder<'_>,
+    others: &[Other],
+    clusters: &mut [ClusterChange],
+) {
+    let is_removed = |it: &ObjectChange| it.kind == ChangeKind::Removed && !it.object.is_chart();
+    for sibling in &finder.options.siblings {
+        let name = meta::namespaced_name(&sibling.source);
+        let has_chart = |it: &Other| it.name == name && it.is_changed && it.feeds.iter().any(Feed::is_chart);
+        if !others.iter().any(has_chart) || !clusters.iter().flat_map(|it| &it.objects).any(is_removed) {
+            continue;
+        }
+        // Its own plan says why it fails. Until then, the objects count as removed.
+        let planned = finder
+            .plan_sibling(sibling, finder.options.helm.clone())
+            .await
+            .unwrap_or_default();
+        for theirs in planned.subscriptions.iter().flat_map(|it| &it.clusters) {
+            let added = theirs.objects.iter().filter(|it| it.kind == ChangeKind::Added);
+            let added = BTreeSet::from_iter(added.map(|it| identity(&it.object)));
+            let own = clusters
+                .iter_mut()
+                .filter(|it| it.cluster == theirs.cluster)
+                .flat_map(|it| &mut it.objects);
+            own.filter(|it| is_removed(it) && added.contains(&identity(&it.object)))
+                .for_each(|it| it.kind = ChangeKind::Moved(name.clone()));
+        }
+    }
 }

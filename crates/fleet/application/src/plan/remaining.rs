@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use distribution::{Feed, FeedIndex};
 use fleet_api::apps::{HelmChart, Manifest, Subscription};
 use fleet_api::clusters;
-use fleet_api::drops::{Gains, is_revocation};
+use fleet_api::drops::is_revocation;
 use fleet_api::resolver::Resolver;
 use fleet_api::sources::Source;
 use machinery::meta;
@@ -23,8 +23,6 @@ pub struct Sibling {
     pub(super) source: Value,
     pub(super) directory: Directory,
     feeds: Vec<Feed>,
-    /// The digest of its charts.
-    charts: String,
 }
 
 impl Sibling {
@@ -34,7 +32,6 @@ impl Sibling {
         Ok(Self {
             source: source.clone(),
             feeds: Application::new(hub, source).feeds(&directory).await?,
-            charts: directory.charts_digest(),
             // Only its own plan shows its warnings.
             directory: Directory {
                 warnings: Vec::new(),
@@ -54,10 +51,8 @@ pub(super) struct Other {
     pub(super) feeds: Vec<Feed>,
     /// What the same commit takes from it.
     pub(super) dropped: Vec<Feed>,
-    /// The digest of its charts.
-    charts: String,
-    /// Whether the same commit adds objects to it, or changes its charts.
-    gains: bool,
+    /// Whether the same commit changes it.
+    pub(super) is_changed: bool,
 }
 
 /// Returns the Subscriptions other than `own`, and those that the `siblings` will create.
@@ -75,22 +70,23 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]
                 .map(str::to_owned)
                 .collect(),
             feeds: Resolver::new(it).objects(),
-            charts: Gains::of(it).unwrap_or_default().charts,
             dropped: Vec::new(),
-            gains: false,
+            is_changed: false,
         }
     }));
     for Sibling {
         source,
         feeds,
-        charts,
-        ..
+        directory,
     } in siblings
     {
         let (name, feeds) = (meta::namespaced_name(source), feeds.clone());
         if let Some(other) = all.iter_mut().find(|it| it.name == name) {
-            other.gains = !fleet_api::feed::obsolete(&feeds, &other.feeds).is_empty()
-                || !charts.is_empty() && *charts != other.charts;
+            let mut live = hub_objects
+                .subscriptions
+                .iter()
+                .filter(|it| meta::namespaced_name(it) == name);
+            other.is_changed = live.any(|it| directory.changes(it));
             other.dropped = Vec::from_iter(
                 fleet_api::feed::obsolete(&other.feeds, &feeds)
                     .into_iter()
@@ -107,9 +103,8 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]
             all.push(Other {
                 name,
                 clusters,
-                charts: charts.clone(),
                 dropped: Vec::new(),
-                gains: !feeds.is_empty(),
+                is_changed: !feeds.is_empty(),
                 feeds,
             });
         }
@@ -144,7 +139,7 @@ pub(super) fn mark_waits(clusters: &mut [ClusterChange], others: &[Other], templ
             .any(|it| is_revocation(Manifest::view(it).template()))
     };
     for ClusterChange { cluster, objects, .. } in clusters {
-        let receivers = delivering_to(others, &cluster.namespace).filter(|it| it.gains);
+        let receivers = delivering_to(others, &cluster.namespace).filter(|it| it.is_changed);
         let names = Vec::from_iter(receivers.map(|it| it.name.clone()));
         for change in objects.iter_mut().filter(|it| it.kind == ChangeKind::Removed) {
             if !names.is_empty() && !is_urgent(&change.object) {
@@ -230,7 +225,6 @@ mod tests {
                 source: created,
                 directory: Directory::default(),
                 feeds: removed[..1].to_vec(),
-                charts: String::new(),
             }],
         );
         let mut clusters = ["a", "b"].map(|it| ClusterChange {

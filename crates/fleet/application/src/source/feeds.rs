@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use distribution::variants;
-use fleet_api::drops::Gains;
+use fleet_api::drops::Changes;
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use fleet_api::resolver::{self, Resolver};
+use fleet_api::sources::RENDERED_DIGEST;
 use fleet_api::{change_set, overrides, retention};
+use machinery::meta;
 use serde_json::{Value, json};
 
 use super::{Application, Directory};
 use crate::{Error, applied};
 
-/// How a build changes the objects of an application.
+/// What a build takes from an application.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Difference {
-    /// Those that some cluster loses.
+    /// The objects that some cluster loses.
     pub dropped: Vec<Feed>,
-    /// Whether some cluster gains one.
-    pub adds_objects: bool,
     /// Whether it changes a chart or its values, so that a release may drop objects.
     pub changes_charts: bool,
 }
@@ -54,6 +54,11 @@ fn missing<'a>(from: &'a Variants, to: &Variants) -> BTreeSet<&'a Feed> {
 }
 
 impl Directory {
+    /// Returns whether a Subscription has other content.
+    pub(crate) fn changes(&self, subscription: &Value) -> bool {
+        meta::annotation(subscription, RENDERED_DIGEST) != Some(&self.digest().to_string())
+    }
+
     /// Returns a digest of its charts and their values, which is empty without a chart.
     pub fn charts_digest(&self) -> String {
         let is_chart = |it: &Value| Feed::from_object(it).is_chart();
@@ -125,17 +130,16 @@ impl Application<'_> {
             Some(by_identity(retention::undone_data(live).iter())),
         )]
         .into();
+        let charts = directory.charts_digest();
         let has_chart = stored.values().flatten().flatten().any(|it| it.1.is_chart());
         Ok(Difference {
             changes_charts: has_chart
-                && Gains::of(live)
-                    .unwrap_or_default()
-                    .differs(&directory.charts_digest()),
+                && !charts.is_empty()
+                && charts != Changes::of(live).unwrap_or_default().charts,
             dropped: missing(&stored, &built)
                 .union(&missing(&undone, &built))
                 .map(|it| (*it).clone())
                 .collect(),
-            adds_objects: is_interrupted || !missing(&built, &stored).is_empty(),
         })
     }
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{Verb, held_by};
-use fleet_api::drops::{GAINS, Gains};
+use fleet_api::drops::{CHANGES, Changes};
 use fleet_api::feed::{Feed, obsolete};
 use fleet_api::resolver::Resolver;
 use fleet_api::retention::{self, SOURCE_PERIOD};
@@ -79,8 +79,8 @@ pub struct Application<'a> {
     hub: Hub,
     source: &'a Value,
     name: SubscriptionName,
-    /// The digest of the build that is being applied, and the gains with it.
-    applying: Option<(String, Gains)>,
+    /// The digest of the build that is being applied, and the changes with it.
+    applying: Option<(String, Changes)>,
 }
 
 impl<'a> Application<'a> {
@@ -122,8 +122,8 @@ impl<'a> Application<'a> {
         let mut metadata =
             json!({"ownerReferences": [owner], "annotations": {MANAGED: "true", HEALTH_CHECKS: rules}});
         metadata["annotations"][SOURCE_PERIOD] = json!(retention::period(self.source));
-        if let Some((digest, gains)) = &self.applying {
-            metadata["annotations"][GAINS] = json!(json!(gains).to_string());
+        if let Some((digest, changes)) = &self.applying {
+            metadata["annotations"][CHANGES] = json!(json!(changes).to_string());
             metadata["annotations"][RENDERED_DIGEST] = json!(digest);
         }
         if let Some(commit) = commit {
@@ -254,7 +254,7 @@ impl<'a> Application<'a> {
         Ok(resolved.into_iter().flatten().filter(is_released).collect())
     }
 
-    /// Applies a build, whole or not at all. `adds_objects` is from its [`Difference`].
+    /// Applies a build, whole or not at all.
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
@@ -262,20 +262,19 @@ impl<'a> Application<'a> {
         mut self,
         directory: Directory,
         origin: Origin,
-        adds_objects: bool,
         locks: &ObjectLocks,
     ) -> Result<(), Error> {
         let live = self.subscription().await?.unwrap_or_default();
         let (objects, feeds) = self.admit(&directory, &live).await?;
         let _locked = locks.lock(&[feeds.clone(), objects_of(&live)].concat()).await;
-        let (gains, commit) = (
-            Gains::of(&live).unwrap_or_default(),
-            origin.commit_id.as_deref().unwrap_or_default(),
-        );
-        self.applying = Some((
-            directory.digest().to_string(),
-            gains.after(commit, adds_objects, directory.charts_digest()),
-        ));
+        let mut changes = Changes {
+            charts: directory.charts_digest(),
+            ..Changes::of(&live).unwrap_or_default()
+        };
+        if directory.changes(&live) {
+            changes.add(origin.commit_id.as_deref().unwrap_or_default());
+        }
+        self.applying = Some((directory.digest().to_string(), changes));
         if let Some(cached) = &mut self.hub.cached {
             cached.objects = feeds.clone().into();
         }

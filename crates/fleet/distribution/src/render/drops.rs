@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::annotations::DIRECTORY;
 use fleet_api::apps::{Manifest, SUBSCRIPTIONS};
-use fleet_api::drops::{self, Gains};
+use fleet_api::drops::{self, Changes};
 use machinery::meta;
 use serde_json::Value;
 
@@ -77,7 +77,7 @@ pub(super) fn relabel_request(view: &View<'_>, desired: &[Value]) -> Option<Acti
     desired
         .iter()
         .find(|it| meta::annotation(it, DIRECTORY).is_some_and(|it| it != before))?;
-    let subscription = view.drops.subscription.filter(|it| Gains::of(it).is_some())?;
+    let subscription = view.drops.subscription.filter(|it| Changes::of(it).is_some())?;
     let (desired, request) = (entries(desired.iter()), drops::relabel_request(cluster(view)?));
     let loses_objects = entries(current()).keys().any(|it| !desired.contains_key(it));
     loses_objects.then(|| Action::patch(&SUBSCRIPTIONS, subscription, request))

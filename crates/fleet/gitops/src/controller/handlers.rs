@@ -145,7 +145,7 @@ impl Reconciler {
 
     pub(super) fn on_subscription(&self, change: &Change) {
         self.informers.catch_up();
-        self.gains.catch_up();
+        self.changes.catch_up();
         if is_edit(change) || differs(change, |it| &it["metadata"]["annotations"]) {
             self.on_edit(change.key.clone());
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use application::source::{Application, ObjectLocks};
 use clock::MutexExt as _;
-use fleet_api::drops::Gains;
+use fleet_api::drops::Changes;
 use fleet_api::overrides::OVERRIDES;
 use fleet_api::rollouts::{ROLLOUTS, Rollout};
 use fleet_api::sources::{self, SOURCES, Source};
@@ -97,8 +97,8 @@ pub(crate) struct Reconciler {
     pub(crate) source_index: Index<SourceKey, Arc<SourceInfo>>,
     /// A Source's Subscription has the Source's name.
     pub(crate) subscriptions: Cache,
-    /// The Subscriptions, by the commits of their [`Gains`].
-    pub(crate) gains: Index<String, ()>,
+    /// The Subscriptions, by the commits of their [`Changes`].
+    pub(crate) changes: Index<String, ()>,
     /// The Sources whose drops wait.
     pub(crate) droppers: Mutex<BTreeSet<ObjectKey>>,
     /// By their Subscription.
@@ -205,9 +205,9 @@ impl Reconciler {
             informers: Arc::new(Informers::new(sources.clone(), informer)),
             sources,
             subscriptions: informer(&apps::SUBSCRIPTIONS),
-            gains: Index::with_values(
+            changes: Index::with_values(
                 &informer(&apps::SUBSCRIPTIONS),
-                |it| Gains::of(it).unwrap_or_default().commits,
+                |it| Changes::of(it).unwrap_or_default().commits,
                 |_| (),
             ),
             droppers: Mutex::default(),

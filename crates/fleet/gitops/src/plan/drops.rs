@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use application::source::Difference;
 use fleet_api::apps::Subscription;
-use fleet_api::drops::{Drop, Gains, Receiver, short_id};
+use fleet_api::drops::{Changes, Drop, Receiver, short_id};
 use fleet_api::kstatus::Health;
 use fleet_api::reasons::APPLIED;
 use fleet_api::revisions::{self, Name, Request};
@@ -59,8 +59,8 @@ pub(crate) enum Sibling {
     Reading,
     /// They have changed this Source, and it cannot apply them.
     Unreadable(Arc<Value>),
-    /// They have added to this Subscription, which is not stable.
-    Gained(Arc<Value>),
+    /// They have changed this Subscription, which is not stable.
+    Changed(Arc<Value>),
 }
 
 /// Returns the drop of a commit that follows `since`. Its objects would return from the version that a rollback would restore.
@@ -101,8 +101,8 @@ pub(crate) fn set_receivers(drop: &mut Drop, siblings: impl Iterator<Item = (Str
                 drop.reader.get_or_insert(name);
                 return;
             }
-            Sibling::Gained(_) if drop.receivers.iter().any(|it| it.name == name) => continue,
-            Sibling::Gained(it) if !Request::is_pending(&it) && change_set::held_by(&it).is_none() => {
+            Sibling::Changed(_) if drop.receivers.iter().any(|it| it.name == name) => continue,
+            Sibling::Changed(it) if !Request::is_pending(&it) && change_set::held_by(&it).is_none() => {
                 Receiver {
                     revision: Some(newest_revision(&it)),
                     checked: Some(newest_revision(&it)),
@@ -110,7 +110,7 @@ pub(crate) fn set_receivers(drop: &mut Drop, siblings: impl Iterator<Item = (Str
                     name,
                 }
             }
-            Sibling::Reading | Sibling::Gained(_) => {
+            Sibling::Reading | Sibling::Changed(_) => {
                 drop.reader.get_or_insert(name);
                 continue;
             }
@@ -129,9 +129,9 @@ pub(crate) fn set_receivers(drop: &mut Drop, siblings: impl Iterator<Item = (Str
     }
 }
 
-/// Returns whether a Subscription has gained anything since a commit, if the commits since then are unknown.
-pub(crate) fn may_have_gained(subscription: &Value, drop: &Drop, head: &str) -> bool {
-    let last = Gains::of(subscription).and_then(|it| it.commits.last().cloned());
+/// Returns whether a Subscription has changed since a commit, if the commits since then are unknown.
+pub(crate) fn may_have_changed(subscription: &Value, drop: &Drop, head: &str) -> bool {
+    let last = Changes::of(subscription).and_then(|it| it.commits.last().cloned());
     drop.since.is_empty() || drop.since == head || last.is_some_and(|it| it != short_id(&drop.since))
 }
 

@@ -102,7 +102,7 @@ pub(crate) enum Fact {
     Ancestry,
     /// The objects of the Source's directory.
     Build,
-    /// What they add to the application, and take from it.
+    /// What they take from the application.
     Difference,
 }
 
@@ -238,11 +238,7 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     } else if view.targets_hub() {
         Decision::ApplyToHub(revision).into()
     } else if is_forced || !snapshot.has_delivered {
-        let difference = Difference {
-            adds_objects: true,
-            ..Difference::default()
-        };
-        Decision::Apply(revision, difference).into()
+        Decision::Apply(revision, Difference::default()).into()
     } else {
         let apply = |it| Decision::Apply(revision, it).into();
         snapshot

@@ -29,7 +29,7 @@ impl Pass<'_> {
             }
             Decision::Apply(revision, difference) => {
                 self.record_drop(&difference, remote).await?;
-                self.apply(remote, &revision, difference.adds_objects).await?;
+                self.apply(remote, &revision).await?;
                 self.read_back(revision).await?
             }
             Decision::ApplyToHub(revision) => self.apply_to_hub(revision).await?,
@@ -50,12 +50,7 @@ impl Pass<'_> {
         format!("{:.3}", self.reconciler.context.env().now())
     }
 
-    async fn apply(
-        &mut self,
-        remote: &Remote<'_>,
-        revision: &AppliedCommit,
-        adds_objects: bool,
-    ) -> Result<(), Stop> {
+    async fn apply(&mut self, remote: &Remote<'_>, revision: &AppliedCommit) -> Result<(), Stop> {
         let mut build = self.take_build();
         let origin = Origin {
             remotes: revision.remotes.clone(),
@@ -66,7 +61,6 @@ impl Pass<'_> {
             .apply(
                 std::mem::take(&mut build.directory),
                 origin,
-                adds_objects,
                 &self.reconciler.locks,
             )
             .await

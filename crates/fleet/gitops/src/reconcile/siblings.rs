@@ -85,17 +85,17 @@ impl Pass<'_> {
             applications, behind, ..
         } = scan;
         let candidates = match commits.ids() {
-            Some(ids) => &reconciler.gains.keys(&Vec::from_iter(ids)) & &applications,
+            Some(ids) => &reconciler.changes.keys(&Vec::from_iter(ids)) & &applications,
             None => applications,
         };
         let before = drop.clone();
-        let gained = candidates.iter().filter_map(|key| {
+        let changed = candidates.iter().filter_map(|key| {
             let found = self.unstable(key, subscription)?;
             (matches!(commits, Commits::Known(..))
-                || drops::may_have_gained(&found, &before, &checkout.target.id))
-            .then(|| (key.to_string(), Sibling::Gained(found)))
+                || drops::may_have_changed(&found, &before, &checkout.target.id))
+            .then(|| (key.to_string(), Sibling::Changed(found)))
         });
-        drops::set_receivers(drop, behind.into_iter().chain(gained));
+        drops::set_receivers(drop, behind.into_iter().chain(changed));
         Ok(())
     }
 
