@@ -38,6 +38,12 @@ pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>
         for object in items(document) {
             let api_version = object["apiVersion"].as_str();
             if api_version.map_or(is_kustomization, |it| it.starts_with("kustomize.config.k8s.io/")) {
+                if object["spec"].is_object() {
+                    return Err(failed(format!(
+                        "Kustomization {}: apiVersion {} is that of kustomize; Flux has kustomize.toolkit.fluxcd.io/v1",
+                        object["metadata"]["name"], object["apiVersion"]
+                    )));
+                }
                 return Err(failed(
                     "this is a kustomization; pass its directory with `-k` instead of `-f`, or pipe `kubectl kustomize DIR` into `-f -`"
                         .into(),

@@ -70,11 +70,11 @@ pub(crate) fn new(
     subscription: &Value,
     rollouts: &[Arc<Value>],
 ) -> Drop {
-    let stable = distribution::rollout::active(rollouts).and_then(|it| {
+    // They return without waves, so never from a version that has not passed those.
+    let earlier = distribution::rollout::active(rollouts).map_or(Name::current(subscription), |it| {
         let status = Rollout::view(it).status();
         status.revision_of(status.stable_version()?)
     });
-    let earlier = stable.or(Name::current(subscription));
     Drop {
         since: since.to_owned(),
         revision: earlier
@@ -152,4 +152,28 @@ pub(crate) fn is_stable(subscription: &Value, rollouts: &[Arc<Value>], clusters:
             || has_arrived
                 && revisions::is_observed(subscription)
                 && retention::undone(subscription).is_none())
+}
+
+#[test]
+fn objects_return_only_from_a_version_that_has_passed_all_waves() {
+    use serde_json::json;
+
+    let subscription = json!({"metadata": {"annotations": {revisions::CURRENT: "3"}}});
+    let rollout = |stable: Option<&str>| {
+        let revisions = json!([{"version": "old", "number": 1}, {"version": "new", "number": 3}]);
+        Arc::new(json!({"status": {"stableVersion": stable, "targetVersion": "new", "revisions": revisions}}))
+    };
+    let difference = Difference {
+        dropped: vec![fleet_api::feed::Feed::from_value(
+            &json!({"apiVersion": "v1", "kind": "Service", "name": "web"}),
+        )],
+        changes_charts: false,
+    };
+    for (rollouts, expected) in [
+        (vec![], Some(3)),
+        (vec![rollout(Some("old"))], Some(1)),
+        (vec![rollout(None)], None),
+    ] {
+        assert_eq!(new("a", &difference, &subscription, &rollouts).revision, expected);
+    }
 }
