@@ -115,6 +115,13 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
         .collect()
 }
 
+/// Edits the entry of an object that is not deleted yet. A Job's run belongs to an earlier revision, and must not fail this one.
+pub(crate) fn mark_dropped(entry: &mut Value) {
+    if distribution::status::jobs::failure(&entry["observedStatus"]).is_some() {
+        meta::ensure_map(entry, "observedStatus").remove(RUN);
+    }
+}
+
 /// Returns an object's last reported status, or `None` if it was absent or not owned then, or was never observed.
 pub fn last_seen<'a>(description: &'a Value, id: &ObjectId) -> Option<&'a Value> {
     Some(last_entry(description, id)?.observed_status()).filter(|status| status.is_object())

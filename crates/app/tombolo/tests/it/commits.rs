@@ -109,3 +109,16 @@ fn a_drop_waits_for_an_application_that_the_commit_only_edits() {
     await_value(&up, "a", ["2", "2"]);
     eventually(&up, "status", 0, &["No problems"]);
 }
+
+#[test]
+fn a_failed_job_that_is_not_deleted_yet_does_not_fail_the_fix() {
+    let up = start("b");
+    let mut job = failing_job();
+    job["metadata"]["finalizers"] = json!(["example.com/slow"]);
+    for (object, phase) in [(job, "RolledBack"), (settings("fix", "1"), "Complete")] {
+        write(&up, "deploy/a/more.yaml", &[object]);
+        deliver(&up);
+        eventually(&up, "rollout approve a", 0, &[]);
+        eventually(&up, "get rollout a", 0, &[phase]);
+    }
+}

@@ -147,6 +147,7 @@ impl Deployer {
         let is_incomplete = problems.iter().any(is_payload_missing) || pass.is_blocked;
         let mounted = self.mounted_leftovers(work, &pass, &leftovers);
         let is_kept = |id: &ObjectId| is_incomplete || mounted.contains(id) || pass.lacks_successor(id);
+        let listed = desired_ids.len();
         desired_ids.extend(leftovers.into_iter().filter(is_kept));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
@@ -170,7 +171,8 @@ impl Deployer {
             Observed { id, state }
         });
         let observed: Vec<Observed> = observed.chain(removed.remaining).collect();
-        let manifests = outcome::manifest_statuses(&observed, description);
+        let mut manifests = outcome::manifest_statuses(&observed, description);
+        manifests[listed..].iter_mut().for_each(outcome::mark_dropped);
         let progress = match &pass.waits_for {
             Some(cause) if problems.is_empty() => Progress::Waiting(cause),
             Some(_) | None => Progress::Done(&problems),
