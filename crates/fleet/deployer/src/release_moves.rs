@@ -124,6 +124,8 @@ pub struct Restore<'a> {
     pub object: &'a Value,
     /// The same as failed revisions have rendered it.
     pub earlier: &'a [Value],
+    /// Whether this operation has taken it from another release.
+    pub is_moved: bool,
 }
 
 impl Deployer {
@@ -136,7 +138,7 @@ impl Deployer {
                 .await
     }
 
-    /// Patches an object to its rendered content, without what only a failed revision or a manifest has set.
+    /// Patches an object to its rendered content, without what only a failed revision, a manifest or another release has set.
     ///
     /// # Errors
     /// If a request fails.
@@ -151,6 +153,7 @@ impl Deployer {
                 objects,
                 object,
                 earlier,
+                is_moved,
             } = restore;
             let Some(resource) = self.resource_of(object).await? else {
                 return Ok(());
@@ -165,7 +168,9 @@ impl Deployer {
                 return Ok(());
             };
             let applied = fields::helm::applied(&live).filter(|_| meta::annotation(&live, ORIGIN).is_some());
-            for original in earlier.iter().chain(&applied) {
+            let is_moved = is_moved || ownership::release_of(&live).is_some_and(|it| it != *target);
+            let installed = is_moved.then(|| fields::helm::installed(&live)).flatten();
+            for original in earlier.iter().chain(&applied).chain(&installed) {
                 let original = written(original).object;
                 let (kind, mut patch) = step::three_way_patch(&original, &rendered, &live);
                 if patch.pointer("/spec/replicas") == Some(&Value::Null)

@@ -1,7 +1,9 @@
 //! Passes the fields of an object between Helm and the deployer when it moves. Pure.
 
+use fleet_api::annotations::HELM_RESOURCE_POLICY;
 use machinery::json::{entries, items, text};
 use machinery::managed::{FieldSet, PathElement};
+use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::fields;
@@ -13,6 +15,10 @@ const MARKS: [(&str, &str); 3] = [
     ("annotations", "meta.helm.sh/release-namespace"),
 ];
 
+fn is_helm(entry: &Value) -> bool {
+    text(&entry["manager"]).starts_with("helm") && fields::is_main_resource(entry)
+}
+
 /// Edits `managedFields` as if the deployer had written Helm's fields, so that its next apply removes those that the
 /// template lacks. A chart's resource policy stays.
 pub(crate) fn inherit(live: &mut Value) {
@@ -20,13 +26,10 @@ pub(crate) fn inherit(live: &mut Value) {
     let mut marks = FieldSet::default();
     MARKS.into_iter().for_each(|it| marks.insert(&path(it)));
     let mut with_policy = marks.clone();
-    with_policy.insert(&path((
-        "annotations",
-        fleet_api::annotations::HELM_RESOURCE_POLICY,
-    )));
+    with_policy.insert(&path(("annotations", HELM_RESOURCE_POLICY)));
     let (mut all, mut kept) = (Vec::new(), FieldSet::default());
     for mut entry in fields::entries(live).cloned() {
-        let is_helm = text(&entry["manager"]).starts_with("helm") && fields::is_main_resource(&entry);
+        let is_helm = is_helm(&entry);
         // The Helm deployer has written the marks of an object that it took over or repaired.
         if is_helm || fields::is_client_side(&entry) {
             let (set, stays) = (
@@ -61,7 +64,22 @@ pub(crate) fn given_back(live: &Value) -> Value {
 
 /// Returns the part of a live object that the deployer has applied, if any. It outlives the last applied configuration.
 pub(crate) fn applied(live: &Value) -> Option<Value> {
-    let paths = fields::owned(live, fields::is_our_apply);
+    part(live, fields::is_our_apply)
+}
+
+/// Returns the part that Helm and the Helm deployer have written, for whichever release, without marks and markers.
+pub(crate) fn installed(live: &Value) -> Option<Value> {
+    let mut found = part(live, |it| is_helm(it) || fields::is_client_side(it))?;
+    let is_mark = |key: &str| {
+        key == HELM_RESOURCE_POLICY || key.contains("tombolo.io/") || key.contains("clusternet.io/")
+    };
+    meta::ensure_annotations(&mut found).retain(|key, _| !is_mark(key));
+    meta::ensure_labels(&mut found).retain(|key, _| !is_mark(key));
+    Some(found)
+}
+
+fn part(live: &Value, is_manager: fn(&Value) -> bool) -> Option<Value> {
+    let paths = fields::owned(live, is_manager);
     (!paths.is_empty()).then(|| select(live, &Vec::from_iter(paths.iter().map(Vec::as_slice))))
 }
 
@@ -104,6 +122,7 @@ mod tests {
             ]},
         });
         assert_eq!(applied(&live), None);
+        assert_eq!(installed(&live).unwrap()["spec"], json!({"env": [{"name": "A"}]}));
         inherit(&mut live);
         live["metadata"]["managedFields"] = fields::migrate_managed_fields(&live, &live).unwrap();
         assert_eq!(applied(&live), Some(json!({"spec": {"env": [{"name": "A"}]}})));

@@ -71,6 +71,7 @@ impl Pass<'_> {
             let (target, objects) = (&stored.target(), &stored.objects());
             for object in &drift.returned {
                 let restore = Restore {
+                    is_moved: false,
                     target,
                     objects,
                     object,

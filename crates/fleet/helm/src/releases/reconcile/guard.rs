@@ -35,6 +35,8 @@ pub(super) struct Run<'a> {
     pub(super) deletions: Deletions,
     /// The objects that joined the release in this run, and existed before it.
     pub(super) existing: Vec<ObjectId>,
+    /// Those among them that another release had.
+    pub(super) moved: Vec<ObjectId>,
     /// Whether the objects of the release are already running as manifests.
     pub(super) is_running: bool,
     pub(super) leftovers: Leftovers,
@@ -53,6 +55,7 @@ impl<'a> Run<'a> {
             refusal: None,
             deletions: Deletions::new(operation, before),
             existing: Vec::new(),
+            moved: Vec::new(),
             is_running: false,
             leftovers: Leftovers::default(),
         }

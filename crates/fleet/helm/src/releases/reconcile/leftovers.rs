@@ -1,5 +1,5 @@
 //! Removes what Helm does not know of. It compares a new revision only with the last deployed one, and so would leave the
-//! fields and objects that a failed revision has added, and the fields of a manifest that had an object before.
+//! fields and objects that a failed revision has added, and the fields of a manifest or release that had an object before.
 
 use std::collections::BTreeMap;
 
@@ -84,6 +84,7 @@ impl Pass<'_> {
             objects,
             object,
             earlier,
+            is_moved: lists(&run.moved, &id[0]),
         };
         match self.controller.config.deployer.restore(&member, restore).await {
             // Helm's own request reports that, or replaces the object.

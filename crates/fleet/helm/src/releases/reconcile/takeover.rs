@@ -78,6 +78,7 @@ impl Pass<'_> {
                 Claim::Granted(origin) => {
                     if let Some(other) = ownership::release_of(&live).filter(|it| it != target) {
                         self.invalidate(&other, &id).await?;
+                        run.moved.push(id.clone());
                     }
                     let mut patch = ownership::take_patch(&live, target, &origin);
                     // Helm computes the patch of a custom object from its previous manifest, and has none.

@@ -174,6 +174,55 @@ fn a_claim_moves_into_the_release_of_another_source() {
 }
 
 #[test]
+fn an_object_that_moves_between_releases_has_only_the_fields_of_the_last() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::chart_moves::an_object_that_moves_between_releases_has_only_the_fields_of_the_last",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    terminal.run("ln -sf $TOMBOLO_REALKUBE/bin/helm4 bin/helm && git init -qb main deploy");
+    terminal.until(
+        "tombolo up --members 1 --without search,pools --allow-local-sources 2>hub.log &",
+        &["all ready"],
+    );
+    terminal.run("export KUBECONFIG=.tombolo/kubeconfig");
+    write(
+        terminal,
+        &[
+            (
+                "deploy/web/Chart.yaml",
+                "apiVersion: v2\nname: web\nversion: 1.0.0",
+            ),
+            (
+                "deploy/web/templates/map.yaml",
+                "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: web}\ndata:\n  {{ .Release.Name }}: set",
+            ),
+            (
+                "deploy/a/web.yaml",
+                &helm_chart("first", "chart: ../web, targetNamespace: default"),
+            ),
+        ],
+    );
+    terminal.run("commit chart && tombolo source add a --url $PWD/deploy --path a --to-all");
+    terminal.run("kubectl wait source a --for=condition=Ready --timeout=60s");
+    let uid = "member 1 get cm web -o jsonpath={..uid}";
+    let before = terminal.run(uid);
+    for (from, to) in [("first", "second"), ("second", "first")] {
+        terminal.run(&format!(
+            "sed -i s/{from}/{to}/ deploy/a/web.yaml && commit rename && tombolo source sync a"
+        ));
+        terminal.until(
+            "member 1 get cm web -o jsonpath={.data}",
+            &[&format!("{{\"{to}\":\"set\"}}")],
+        );
+        terminal.run("kubectl wait source a --for=condition=Ready --timeout=60s");
+        assert_eq!(terminal.run(uid), before);
+    }
+}
+
+#[test]
 fn a_root_takes_over_and_manages_releases() {
     let Some(site) = Site::enter(
         "first_hour::gitops::chart_moves::a_root_takes_over_and_manages_releases",
