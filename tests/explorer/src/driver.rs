@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use crate::fleet::{Fleet, output};
+use crate::fleet::{Fleet, Turn, output};
 use crate::history::Foreign;
 use crate::http::Api;
 use crate::judge::{self, Cause, Fault, Intent, Phase, Verdict};
@@ -61,6 +61,7 @@ pub(crate) struct Driver<'a> {
     /// The revision of each Subscription when the step began.
     revisions: BTreeMap<App, i64>,
     step: usize,
+    turn: Option<Turn<'a>>,
 }
 
 impl<'a> Driver<'a> {
@@ -82,6 +83,7 @@ impl<'a> Driver<'a> {
             generations: BTreeMap::new(),
             revisions: BTreeMap::new(),
             step: 0,
+            turn: None,
         }
     }
 
@@ -101,8 +103,19 @@ impl<'a> Driver<'a> {
     }
 
     fn run_step(&mut self, step: &Step) -> anyhow::Result<Option<Failure>> {
+        // The member stays offline from one step to the next, and returns only when the judge expects it.
+        let was_offline = self.phases[0].last().is_some_and(|it| it.intent.is_offline);
+        if was_offline {
+            self.begin(&step.during, false)?;
+        }
+        if !(was_offline && step.during.is_offline) {
+            self.turn = None;
+            self.turn = Some(self.fleet.take_turn(step.during.is_offline)?);
+        }
         *lock(&self.fleet.last_step) = self.watcher.now();
-        self.begin(&step.during, false)?;
+        if !was_offline {
+            self.begin(&step.during, false)?;
+        }
         self.revisions = APPS
             .iter()
             .map(|app| (*app, revision(&self.hub(SUBSCRIPTIONS, *app))))
@@ -460,6 +473,9 @@ impl<'a> Driver<'a> {
                     text(&object["kind"]),
                     text(&condition["message"])
                 ));
+            }
+            for failure in list(&object["status"]["failures"]) {
+                detail.push_str(&format!("; {name} has failed: {}", text(&failure["reason"])));
             }
         }
         let wait = format!("{wait:?}");

@@ -1,16 +1,19 @@
 //! Starts the hub and the members that all histories share, and stops them when dropped.
 
+mod outages;
+
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Mutex, RwLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 use tempfile::TempDir;
 
+pub(crate) use self::outages::Turn;
 use crate::Options;
 use crate::http::Api;
 use crate::observed::{list, text};
@@ -28,10 +31,16 @@ pub(crate) const CONTROL_PLANE: [(&str, &str); 3] = [
     ("FEWCPU", "1"),
 ];
 
+struct Process {
+    name: String,
+    command: Command,
+    child: Child,
+}
+
 pub(crate) struct Fleet {
     options: Options,
-    /// The hub is the first.
-    processes: Mutex<Vec<Child>>,
+    processes: Mutex<Vec<Process>>,
+    link: Mutex<outages::Link>,
     /// Held for writing while the hub restarts.
     restart: RwLock<()>,
     /// The names and first ports of the real control planes.
@@ -108,6 +117,7 @@ impl Fleet {
             last_step: Mutex::default(),
             options: options.clone(),
             processes: Mutex::default(),
+            link: Mutex::default(),
             restart: RwLock::default(),
             control_planes: Vec::new(),
             hub,
@@ -130,7 +140,9 @@ impl Fleet {
             );
             std::os::unix::fs::symlink(program, bin.join(name))?;
         }
-        fleet.spawn("hub", &mut fleet.up())?;
+        let mut up = fleet.tombolo(&["up", "--listen", &format!("127.0.0.1:{}", options.port)]);
+        up.args(hub_arguments(options).split(' '));
+        fleet.spawn("hub", up)?;
         let kubeconfig = fleet.path("hub/kubeconfig");
         retry("the hub", || {
             output(
@@ -157,38 +169,6 @@ impl Fleet {
         }
         retry("an agent", || fleet.set_sync_mode())?;
         Ok(fleet)
-    }
-
-    fn up(&self) -> Command {
-        let mut up = self.tombolo(&["up", "--listen", &format!("127.0.0.1:{}", self.options.port)]);
-        up.args(hub_arguments(&self.options).split(' '));
-        up
-    }
-
-    /// Keeps the hub from being killed, so that the explorer's own requests do not fail.
-    pub(crate) fn running(&self) -> RwLockReadGuard<'_, ()> {
-        self.restart.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Ends the hub with SIGKILL, along with its simulated members, and starts it again.
-    pub(crate) fn crash(&self) -> anyhow::Result<()> {
-        let _restarting = self.restart.write().unwrap_or_else(PoisonError::into_inner);
-        let hub = &mut lock(&self.processes)[0];
-        hub.kill().and_then(|()| hub.wait())?;
-        *hub = self.start_process("hub", &mut self.up())?;
-        retry("the hub", || {
-            self.hub
-                .request("GET", crate::plan::SOURCES, None)?
-                .context("no Sources")
-        })?;
-        for member in &self.members {
-            retry("a member", || {
-                member
-                    .request("GET", "/api/v1/namespaces/default", None)?
-                    .context("no namespace")
-            })?;
-        }
-        Ok(())
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -229,23 +209,20 @@ impl Fleet {
         Ok(command)
     }
 
-    fn spawn(&self, name: &str, command: &mut Command) -> anyhow::Result<()> {
-        let child = self.start_process(name, command)?;
-        lock(&self.processes).push(child);
-        Ok(())
-    }
-
-    fn start_process(&self, name: &str, command: &mut Command) -> anyhow::Result<Child> {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.path(&format!("{name}.log")))?;
+    fn spawn(&self, name: &str, mut command: Command) -> anyhow::Result<()> {
+        let log = File::create(self.path(&format!("{name}.log")))?;
         let child = command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn();
-        child.with_context(|| format!("cannot start {:?}", command.get_program()))
+        let child = child.with_context(|| format!("cannot start {:?}", command.get_program()))?;
+        lock(&self.processes).push(Process {
+            name: name.to_owned(),
+            command,
+            child,
+        });
+        Ok(())
     }
 
     fn proxy(&self, name: &str, kubeconfig: &Path) -> anyhow::Result<Api> {
@@ -253,12 +230,10 @@ impl Fleet {
             socket: self.path(&format!("{name}.socket")),
         };
         let mut command = self.kubectl(kubeconfig)?;
-        self.spawn(
-            &format!("{name}-proxy"),
-            command
-                .args(["proxy", "--append-server-path", "--unix-socket"])
-                .arg(&api.socket),
-        )?;
+        command
+            .args(["proxy", "--append-server-path", "--unix-socket"])
+            .arg(&api.socket);
+        self.spawn(&format!("{name}-proxy"), command)?;
         retry(name, || {
             api.request("GET", "/api/v1/namespaces/default", None)?
                 .context("no namespace")
@@ -326,12 +301,10 @@ impl Fleet {
                 "--kubeconfig",
             ])
             .arg(kubeconfig);
-        self.spawn(
-            name,
-            agent
-                .arg("--cluster-reg-parent-ca")
-                .arg(self.path("hub/pki/ca.crt")),
-        )
+        agent
+            .arg("--cluster-reg-parent-ca")
+            .arg(self.path("hub/pki/ca.crt"));
+        self.spawn(name, agent)
     }
 
     /// Fails until all members are ready.
@@ -370,8 +343,8 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        for process in lock(&self.processes).iter_mut().rev() {
-            let _ended_already = process.kill().and_then(|()| process.wait());
+        for Process { child, .. } in lock(&self.processes).iter_mut().rev() {
+            let _ended_already = child.kill().and_then(|()| child.wait());
         }
         for (name, port) in &self.control_planes {
             if let Err(error) = self.control_plane("down", name, port) {

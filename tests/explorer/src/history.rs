@@ -73,6 +73,9 @@ pub(crate) enum Edit {
     Create(Foreign),
     /// Other people delete their pods and custom objects.
     Leave,
+    /// Takes the second member offline. Only commits that succeed apply until it returns.
+    Disconnect,
+    Reconnect,
     Purge,
     /// Lets the retention period pass, and waits for everything that must go.
     Expire,
@@ -97,6 +100,7 @@ pub(crate) struct State {
     pub(crate) objects_mode: BTreeSet<App>,
     /// Whether the clusters have the second of the two directories.
     pub(crate) is_relabeled: bool,
+    pub(crate) is_offline: bool,
 }
 
 impl State {
@@ -112,6 +116,7 @@ impl State {
             Edit::Revert | Edit::Fix | Edit::Undo { .. } | Edit::Delete(_)
         );
         require(self.defect.is_none() || ends_defect)?;
+        require(!self.is_offline || matches!(edit, Edit::Commit(_) | Edit::Revert | Edit::Reconnect))?;
         require(!self.holds_drops() || !matches!(edit, Edit::Expire | Edit::Delete(_)))?;
         let mut next = Self {
             defect: None,
@@ -183,6 +188,10 @@ impl State {
                     .retain(|it| !matches!(it.item.key.kind, Kind::Pod | Kind::Widget));
                 require(next.foreign.len() < self.foreign.len())?;
             }
+            Edit::Disconnect | Edit::Reconnect => {
+                next.is_offline = *edit == Edit::Disconnect;
+                require(settings.outages && next.is_offline != self.is_offline)?;
+            }
             Edit::Purge | Edit::Expire => {}
         }
         // The release of a marked chart stays for good with its objects, and another may not take them.
@@ -245,8 +254,9 @@ impl State {
                 for key in keys {
                     let mut copies = items.iter_mut().filter(|it| it.key == *key);
                     let item = copies.next()?;
-                    // Between applications, only data moves in place into or out of a chart.
-                    let is_promised = item.place.app == to.app
+                    // Other histories do not wait for the whole commit, and only data waits for a chart without one.
+                    let is_promised = settings.refactors
+                        || item.place.app == to.app
                         || item.place.chart.or(to.chart).is_none()
                         || key.kind == Kind::Claim;
                     require(is_promised && !item.is_hook() && copies.next().is_none())?;
@@ -339,7 +349,9 @@ impl State {
             .iter()
             .any(|it| *it != app && differ(&self.items, &items, *it));
         require(if settings.refactors {
-            has(&items, &anchor(app).key) && gives_unchanged(&self.items, &items, app)
+            has(&items, &anchor(app).key)
+                && gives_unchanged(&self.items, &items, app)
+                && can_go_back(&self.items, &items, app)
         } else {
             self.apps.contains(&app) && !changes_others
         })?;
@@ -440,6 +452,24 @@ fn gives_unchanged(before: &[Item], after: &[Item], app: App) -> bool {
     };
     let mut given = before.iter().filter(|it| it.place.app == app && is_given(it));
     given.all(|it| content(before, it) == content(after, it))
+}
+
+/// Whether a rollback of an application can undo its part in the moves into and out of charts. What leaves a chart does not
+/// return, and a chart shares no object.
+fn can_go_back(before: &[Item], after: &[Item], app: App) -> bool {
+    before.iter().all(|old| {
+        let moved = after
+            .iter()
+            .filter(|it| it.key == old.key && it.place.app != old.place.app);
+        moved.filter(|it| it.place.chart != old.place.chart).all(|new| {
+            let is_unchanged = *old
+                == Item {
+                    place: old.place,
+                    ..new.clone()
+                };
+            old.place.app != app && (new.place.app != app || old.place.chart.is_none() || is_unchanged)
+        })
+    })
 }
 
 pub(crate) fn differ(left: &[Item], right: &[Item], app: App) -> bool {

@@ -59,6 +59,9 @@ pub(crate) struct Intent {
     pub(crate) marks: Vec<(Key, Mark)>,
     pub(crate) deleted_by_others: Vec<Key>,
     pub(crate) promises: Promises,
+    /// What the commits had that the second member has missed. It may get one of them before the newest.
+    pub(crate) missed: Vec<Item>,
+    pub(crate) is_offline: bool,
 }
 
 impl Intent {
@@ -70,6 +73,8 @@ impl Intent {
         self.promises.frozen.clone_from(&self.promises.earlier);
         if !self.promises.earlier.is_empty() {
             self.promises.expected.clone_from(&self.promises.earlier);
+        } else if self.is_offline {
+            self.promises.expected.clear();
         }
         self
     }
@@ -410,6 +415,12 @@ impl<'a> Member<'a> {
             .wanted
             .iter()
             .chain(&intent.abandoned)
+            .chain(
+                intent
+                    .missed
+                    .iter()
+                    .filter(|_| self.objects[index].past.item.is_none()),
+            )
             .filter(|it| it.key == key)
             .collect();
         let Some(item) = items.first() else { return };

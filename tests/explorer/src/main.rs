@@ -62,7 +62,7 @@ struct Options {
     /// Run up to this many shorter histories for each different fault
     #[arg(long, default_value_t = 0)]
     shrink: usize,
-    /// Explore commits that change several applications, with roots, waves and relabels. It needs two members
+    /// Explore commits that change several applications, with roots, waves and relabels. With --real, a member also goes offline
     #[arg(long)]
     commits: bool,
     /// End the hub with SIGKILL after every so many seconds, and start it again
@@ -211,12 +211,12 @@ impl Run<'_> {
     }
 
     fn explore(&self, seed: u64) -> anyhow::Result<()> {
-        let generate = if self.options.commits {
-            generate::refactorings
+        let (options, start) = (self.options, self.watcher.now());
+        let history = if options.commits {
+            generate::refactorings(seed, options.real)
         } else {
-            generate::history
+            generate::history(seed)
         };
-        let (history, start) = (generate(seed), self.watcher.now());
         let Some(mut shortest) = self.attempt(&history) else {
             say(&format!(
                 "seed {seed}: passed in {} s",

@@ -225,6 +225,8 @@ pub(crate) struct Settings {
     pub(crate) approval: bool,
     /// A label of the clusters selects one of two directories, which have no charts.
     pub(crate) directories: bool,
+    /// The second member can be taken offline.
+    pub(crate) outages: bool,
 }
 
 impl Settings {

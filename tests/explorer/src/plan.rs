@@ -89,6 +89,7 @@ pub(crate) fn plan(edits: &[Edit], renderer: &Renderer) -> Vec<Step> {
         last_commit: 0,
     };
     edits.iter().for_each(|edit| planner.add(edit));
+    planner.add(&Edit::Reconnect);
     for repair in [Edit::Revert, Edit::Fix] {
         if planner.state.defect.is_some() {
             planner.add(&repair);
@@ -186,6 +187,8 @@ impl Planner<'_> {
                 self.label(next).into_iter().collect(),
                 [vec![Wait::Delivered], self.ready(next)].concat(),
             ),
+            Edit::Disconnect => (Vec::new(), Vec::new()),
+            Edit::Reconnect => (Vec::new(), [vec![Wait::Delivered], self.ready(next)].concat()),
             Edit::Delete(_) if self.renderer.settings.has_root() => self.commit(next),
             Edit::Delete(app) => (vec![Action::DeleteSource(*app)], vec![Wait::Deleted(*app)]),
             Edit::SwitchChartMode(app) => {
@@ -231,6 +234,7 @@ impl Planner<'_> {
         let (before, settings) = (&self.state.items, &self.renderer.settings);
         let mut intent = Intent {
             cause: Cause::Drop,
+            is_offline: next.is_offline,
             wanted: next.items.clone(),
             abandoned_in_step: self.last_commit,
             objects_mode: next.objects_mode.clone(),
@@ -287,11 +291,12 @@ impl Planner<'_> {
             Edit::SwitchChartMode(_) => intent.cause = Cause::ChartMode,
             Edit::Commit(_)
             | Edit::Relabel(_)
+            | Edit::Reconnect
             | Edit::Adopt(_)
             | Edit::Break(..)
             | Edit::Revert
             | Edit::Fix => {}
-            Edit::MarkApplication(_) | Edit::Expire => intent.cause = Cause::Time,
+            Edit::MarkApplication(_) | Edit::Disconnect | Edit::Expire => intent.cause = Cause::Time,
             Edit::MarkLive(key, mark) => {
                 intent.cause = Cause::Time;
                 intent.marks.push((key.clone(), *mark));
@@ -387,6 +392,8 @@ fn title(edit: &Edit) -> String {
             format!("somebody creates {}{}", item.key, relation.collect::<String>())
         }
         Edit::Leave => "other people delete their pods and custom objects".to_owned(),
+        Edit::Disconnect => "take member-2 offline".to_owned(),
+        Edit::Reconnect => "bring member-2 back".to_owned(),
         Edit::Purge => "purge".to_owned(),
         Edit::Expire => "wait for everything that must go".to_owned(),
     }

@@ -49,19 +49,21 @@ tend_rollouts() {
   PIDS+=($!)
 }
 join() {
-  local url=https://127.0.0.1:$PORT
   "$SCRIPTS/control-plane.sh" up "member-$1" $((PORT + 10 * $1)) "$D/kube" && cp "$D/kube/cp/member-$1/admin.kubeconfig" "$D/member-$1" || return 1
   "$SCRIPTS/fake-nodes.sh" 1 "$D/member-$1" kubectl
   for volume in $(seq 40); do
     echo "{apiVersion: v1, kind: PersistentVolume, metadata: {name: v$volume}, spec: {capacity: {storage: 1Gi},
       accessModes: [ReadWriteOnce, ReadWriteMany], csi: {driver: example.com, volumeHandle: v$volume}}}" | sed '1i ---'
   done | member "$1" create -f -
-  "$TOMBOLO" join --name "member-$1" --parent-url "$url" --allow-all | member "$1" apply -f - || return 1
+  "$TOMBOLO" join --name "member-$1" --parent-url "https://127.0.0.1:$PORT" --allow-all | member "$1" apply -f - || return 1
   member "$1" -n clusternet-system scale deployment clusternet-agent --replicas=0
+  agent "$1"
+}
+agent() {
   "$TOMBOLO" agent --kubeconfig "$D/member-$1" --secure-port=0 --feature-gates=AppPusher=true --cluster-reg-name "member-$1" \
-    --cluster-reg-parent-url "$url" --cluster-reg-parent-ca "$D/hub/pki/ca.crt" --cluster-reg-token \
-    "$(member "$1" -n clusternet-system get secret clusternet-agent-bootstrap -o 'go-template={{.data.token|base64decode}}')" >"$D/agent-$1.log" 2>&1 &
-  PIDS+=($!)
+    --cluster-reg-parent-url "https://127.0.0.1:$PORT" --cluster-reg-parent-ca "$D/hub/pki/ca.crt" --cluster-reg-token \
+    "$(member "$1" -n clusternet-system get secret clusternet-agent-bootstrap -o 'go-template={{.data.token|base64decode}}')" >>"$D/agent-$1.log" 2>&1 &
+  AGENT=$! PIDS+=($!)
 }
 
 "$TOMBOLO" up $UP --listen "127.0.0.1:$PORT" >"$D/hub.log" 2>&1 &

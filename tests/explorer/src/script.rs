@@ -50,6 +50,14 @@ pub(crate) fn script(options: &Options, renderer: &Renderer, steps: &[Step], fai
             let watch = format!("{}&watch=true", selection(renderer, key));
             lines.push(format!("kubectl --kubeconfig \"$D/member-{member}\" get --raw '{watch}' >\"$D/events\" &\nPIDS+=($!); sleep 2"));
         }
+        match (
+            index > 0 && steps[index - 1].after.is_offline,
+            step.after.is_offline,
+        ) {
+            (false, true) => lines.push("kill -9 $AGENT".to_owned()),
+            (true, false) => lines.push("agent 2".to_owned()),
+            (false, false) | (true, true) => {}
+        }
         let actions: Vec<String> = step
             .actions
             .iter()

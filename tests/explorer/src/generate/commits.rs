@@ -4,7 +4,7 @@ use super::Generator;
 use crate::history::{Change, Defect, Edit, History};
 use crate::model::{APPS, App, Format, Item, Kind, Place, Settings, Variant};
 
-pub(crate) fn refactorings(seed: u64) -> History {
+pub(crate) fn refactorings(seed: u64, outages: bool) -> History {
     let mut generator = Generator::new(seed);
     let format = [Format::Sources, Format::Flux, Format::Flux, Format::ArgoCd][generator.below(4)];
     generator.settings = Settings {
@@ -12,6 +12,7 @@ pub(crate) fn refactorings(seed: u64) -> History {
         waves: true,
         kustomize: generator.chance(20),
         refactors: true,
+        outages,
         format,
         approval: generator.chance(25) && format != Format::Sources,
         // Only a root of Argo CD with a directory for each cluster delivers its Applications to all.
@@ -58,6 +59,13 @@ impl Generator {
         if index < 2 || !self.wanted().iter().any(Item::is_workload) {
             return Some(Edit::Commit(Change::Add(self.bundle()?)));
         }
+        if self.settings.outages && self.chance(12) {
+            return Some(if self.state.is_offline {
+                Edit::Reconnect
+            } else {
+                Edit::Disconnect
+            });
+        }
         let (change, receiver) = self.refactoring()?;
         let app = if self.chance(75) { receiver } else { self.app() };
         Some(match self.below(100) {
@@ -81,7 +89,7 @@ impl Generator {
         let workloads = Vec::from_iter(wanted.iter().filter(|it| it.is_workload()).cloned());
         let (item, other, new) = (self.pick(&workloads)?, self.pick(&wanted)?, self.pick(&APPS)?);
         let (from, group) = (item.place.app, self.group(&item));
-        let (mut changes, receiver) = match self.below(8) {
+        let (mut changes, receiver) = match self.below(10) {
             0 | 1 => (vec![Change::Create(new), Change::Merge(from, new)], new),
             2 => (vec![Change::Create(new), self.move_to(&item, new)], new),
             3 => (vec![Change::Merge(from, to.app)], to.app),
@@ -98,6 +106,10 @@ impl Generator {
                     receiver,
                 )
             }
+            7 | 8 => (
+                vec![Change::Move(group.into_iter().map(|it| it.key).collect(), to)],
+                to.app,
+            ),
             _ => (vec![self.change()?], to.app),
         };
         match self.below(3) {
@@ -124,8 +136,10 @@ impl Generator {
 
 #[test]
 fn a_few_hundred_seeds_have_every_refactoring() {
-    let text: String = (0..200).map(|seed| format!("{:?}", refactorings(seed))).collect();
-    for word in "Sources|Flux|ArgoCd|approval: true|Create(|Merge(|MoveChart(|Move(|Edit(|Rename(|Relabel(|Typo(|Syntax(|Revert|Fix".split('|') {
+    let text: String = (0..200)
+        .map(|seed| format!("{:?}", refactorings(seed, true)))
+        .collect();
+    for word in "Sources|Flux|ArgoCd|approval: true|Create(|Merge(|MoveChart(|Move(|Edit(|Rename(|Relabel(|Typo(|Syntax(|Revert|Fix|Reconnect".split('|') {
         assert!(text.contains(word), "no history has {word}");
     }
 }

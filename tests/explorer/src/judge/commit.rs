@@ -8,7 +8,8 @@ use crate::observed::{Event, Object};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Promises {
     dropped: Vec<Item>,
-    added: Vec<Item>,
+    /// Each dropped object with one that must exist before it goes.
+    waits: Vec<(Key, Key)>,
     /// What a member has for as long as the failed application does not reach it.
     pub(crate) earlier: Vec<Item>,
     /// What must neither change nor go.
@@ -34,11 +35,27 @@ impl Promises {
                 .find(|it| it.chart == place.chart)
                 .unwrap_or(*place);
         }
+        let added: Vec<Item> = only_in(after, before);
+        let pairs = dropped
+            .iter()
+            .flat_map(|old| added.iter().map(move |new| (old, new)));
+        let waits = pairs.filter(|(old, new)| old.place.app != new.place.app);
         Self {
+            waits: waits
+                .map(|(old, new)| (old.key.clone(), new.key.clone()))
+                .collect(),
             dropped,
-            added: only_in(after, before),
             ..Self::default()
         }
+    }
+
+    /// Adds the waits of a commit that a member has missed, as far as they concern what is `wanted` now.
+    pub(crate) fn catch_up(&mut self, missed: &Self, wanted: &[Item]) {
+        let waits = missed
+            .waits
+            .iter()
+            .filter(|(old, new)| !has(wanted, old) && has(wanted, new));
+        self.waits.extend(waits.cloned());
     }
 
     /// Returns the objects of `before` that the commit drops.
@@ -54,8 +71,8 @@ fn has_content(object: &Object, item: &Item) -> bool {
 }
 
 impl Member<'_> {
-    fn live(&self, item: &Item) -> Option<usize> {
-        self.objects.iter().position(|it| it.object.key == item.key)
+    fn live(&self, key: &Key) -> Option<usize> {
+        self.objects.iter().position(|it| it.object.key == *key)
     }
 
     /// Judges a write of the live object with this index.
@@ -74,17 +91,13 @@ impl Member<'_> {
                 &[],
             ));
         }
-        let dropped = promises
-            .dropped
+        let mut waits = promises
+            .waits
             .iter()
-            .find(|it| is_deleted && it.key == object.key)?;
-        let mut awaited = promises
-            .added
-            .iter()
-            .filter(|it| it.place.app != dropped.place.app);
-        let lacking = awaited.find(|it| self.live(it).is_none())?;
+            .filter(|it| is_deleted && it.0 == object.key);
+        let (_, lacking) = waits.find(|it| self.live(&it.1).is_none())?;
         let mut fault = self.fault(index, "condition 2: before the rest of its commit, deleted", &[]);
-        fault.context = format!("; {} does not exist yet", lacking.key);
+        fault.context = format!("; {lacking} does not exist yet");
         Some(fault)
     }
 
@@ -102,7 +115,7 @@ impl Member<'_> {
                         .iter()
                         .any(|it| it.object.key == *key && !it.object.is_terminating)
                 };
-                let (what, key) = match self.live(item) {
+                let (what, key) = match self.live(&item.key) {
                     None => ("is missing", &item.key),
                     Some(index) if !has_content(&self.objects[index].object, item) => {
                         ("has other content", &item.key)

@@ -11,6 +11,9 @@ impl Planner<'_> {
     pub(super) fn commit(&self, next: &State) -> (Vec<Action>, Vec<Wait>) {
         let (settings, before) = (&self.renderer.settings, &self.state);
         let actions = self.push(self.renderer.files(next), next);
+        if next.is_offline {
+            return (actions, vec![Wait::Delivered]);
+        }
         let (Some(defect), Some(failed)) = (&next.defect, next.defective_app()) else {
             let removed = before.apps.difference(&next.apps).copied().map(Wait::Deleted);
             let delivered = settings.refactors.then_some(Wait::Delivered);
@@ -104,6 +107,15 @@ impl Planner<'_> {
         let mut promises = Promises::between(before, &next.items);
         let Some(failed) = next.defective_app() else {
             promises.expected.clone_from(&next.items);
+            // A revert gives back what the failed commit has not taken yet.
+            if let Some(last) = self.steps.last().filter(|_| *edit == Edit::Revert) {
+                promises.earlier.clone_from(&last.after.promises.earlier);
+            }
+            let missed = self.steps.iter().rev().take_while(|it| it.after.is_offline);
+            for Step { after: intent, .. } in missed.filter(|_| *edit == Edit::Reconnect) {
+                promises.catch_up(&intent.promises, &next.items);
+                during.missed.extend(intent.wanted.iter().cloned());
+            }
             (during.promises, after.promises) = (promises.clone(), promises);
             return;
         };
