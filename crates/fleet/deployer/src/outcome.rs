@@ -117,7 +117,9 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
 
 /// Edits the entry of an object that is not deleted yet. A Job's run belongs to an earlier revision, and must not fail this one.
 pub(crate) fn mark_dropped(entry: &mut Value) {
-    if distribution::status::jobs::failure(&entry["observedStatus"]).is_some() {
+    if distribution::status::jobs::failure(fleet_api::apps::ManifestStatus::view(entry).observed_status())
+        .is_some()
+    {
         meta::ensure_map(entry, "observedStatus").remove(RUN);
     }
 }

@@ -73,6 +73,8 @@ pub struct ReleaseDrift {
     pub has_recreated: bool,
     /// The objects that a manifest has left to the release with its own content. The caller restores them.
     pub returned: Vec<Value>,
+    /// Whether a manifest still has one of its objects with other content, and so is about to return it.
+    pub awaits_return: bool,
     /// The earlier repairs, for their backoff.
     records: BTreeMap<ObjectId, Record>,
     hooks: HookCheck,
@@ -174,6 +176,8 @@ struct Check<'a> {
     dropped: Option<String>,
     /// See [`release_moves::has_returned`].
     has_returned: bool,
+    /// Whether a manifest has it with other content.
+    is_taken: bool,
 }
 
 impl Check<'_> {
@@ -193,6 +197,8 @@ impl Check<'_> {
         exclude_stale_secret_keys(&mut self.desired.object, &live);
         fields::copy_all(&mut self.desired.object, &live, &ignored);
         let before = drift::differences(&self.desired, &live);
+        self.is_taken =
+            !before.is_empty() && plan::owner(&live).is_some() && !self.desired.id.is("", "Namespace");
         if before.is_empty() || has_other_owner(&self.desired, &live) {
             return Ok(None);
         }
@@ -305,6 +311,7 @@ impl Deployer {
                     patch: None,
                     dropped: None,
                     has_returned: false,
+                    is_taken: false,
                 };
                 match self.check_object(&mut check, policy, &mut state).await {
                     Err(error) if error.api().is_some() => {
@@ -316,13 +323,14 @@ impl Deployer {
                     }
                     result => result?,
                 }
+                state.awaits_return |= check.is_taken;
                 state.returned.extend(check.has_returned.then_some(object));
                 let warning = check
                     .dropped
                     .map(|field| dropped::chart_warning(&check.desired.id, &field));
                 state.warnings.extend(warning);
             }
-            if policy == DriftPolicy::Ignore && !state.remaining.is_empty() {
+            if policy == DriftPolicy::Ignore && (!state.remaining.is_empty() || state.awaits_return) {
                 state.warnings.append(&mut state.remaining);
                 state.hooks.mark_incomplete();
             }

@@ -110,7 +110,11 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
         );
     } else if *cause != Cause::Blocked {
         problem.hint(
-            "Delete it now",
+            if matches!(cause, Cause::HeldFor(_)) {
+                "Delete it now, although nothing may have replaced it"
+            } else {
+                "Delete it now"
+            },
             format!("tombolo clusters purge --subscription {subscription}"),
         );
     }

@@ -91,7 +91,7 @@ impl Pass<'_> {
         for message in &drift.repaired {
             self.event(EventType::Normal, "DriftRepaired", message);
         }
-        if !drift.returned.is_empty() && self.previous_drift().returned.is_empty() {
+        if drift.awaits_return || !drift.returned.is_empty() && self.previous_drift().returned.is_empty() {
             return Ok((drift, AFTER_RUN));
         }
         let is_watched = policy == DriftPolicy::Repair || !drift.remaining.is_empty();

@@ -2,7 +2,7 @@
 
 use deployer::is_same_application;
 use deployer::plan::{self, ObjectId};
-use fleet_api::annotations::{ORIGIN, RELEASE_INPUTS};
+use fleet_api::annotations::{APPLIED_HASH, ORIGIN, RELEASE_INPUTS};
 use fleet_api::{reasons, retention};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use helm_plan::command::Operation;
@@ -53,7 +53,12 @@ impl Pass<'_> {
                 .iter()
                 .flatten()
                 .any(|it| plan::owner(it).is_some() && retention::deadline(it).is_none());
-        let mut obstacle = None;
+        let (mut obstacle, deployer) = (None, &self.controller.config.deployer);
+        let listed = if found.iter().any(Option::is_some) {
+            deployer.listed_objects()
+        } else {
+            Vec::new()
+        };
         for (mut object, live) in added.into_iter().zip(found) {
             let Some(live) = live else { continue };
             let id = ObjectId::from_object(&live);
@@ -81,6 +86,10 @@ impl Pass<'_> {
                         run.moved.push(id.clone());
                     }
                     let mut patch = ownership::take_patch(&live, target, &origin);
+                    // A manifest that gets it back must apply it again, and remove what the chart has set.
+                    if !listed.iter().any(|it| it.0.is_same_object(&id)) {
+                        patch["metadata"]["annotations"][APPLIED_HASH] = Value::Null;
+                    }
                     // Helm computes the patch of a custom object from its previous manifest, and has none.
                     if !id.is_built_in() && !ownership::belongs_to(&live, target) {
                         object["metadata"]["namespace"] = live["metadata"]["namespace"].clone();
