@@ -105,6 +105,8 @@ impl Member<'_> {
         }
         let is_marked = |mark| intent.marks.iter().any(|it| it.1 == mark && it.0 == *key);
         let is_replaceable = self.is_replaceable(index);
+        // The mark of a chart or application does not stop a Job from being replaced.
+        let runs_again = is_replaceable && key.kind == Kind::Job && has(&intent.wanted, key);
         let is_stable = |it: usize| {
             let head = &self.objects[it].object.key;
             has(&intent.stable, head)
@@ -118,7 +120,7 @@ impl Member<'_> {
             ),
             (Hold::Marked, object.marks.iter().copied().any(is_marked)),
             (Hold::Adopted, past.is_foreign && past.item.is_some()),
-            (Hold::MarkedPlace, past.is_in_marked_place),
+            (Hold::MarkedPlace, past.is_in_marked_place && !runs_again),
         ];
         let hold = holds
             .into_iter()

@@ -240,20 +240,13 @@ impl Pass<'_> {
             self.set_state(State::Waiting(reason));
             return Ok(Outcome::After(LOCK_POLL));
         }
-        let opened = self
-            .controller
-            .open(&self.release)
-            .map_err(|error| PassError::Waiting(format!("values: {error}")))?;
+        let opened = self.controller.open(&self.release);
+        let opened = opened.map_err(|error| PassError::Waiting(format!("values: {error}")))?;
         let (config, desired) = (self.controller.config, DesiredRelease::from_release(&opened)?);
         self.mask_values(&desired.values);
         let target = &desired.target;
         if self.check_owner(&desired).await? == Owner::Peer {
-            let stored = self.read(target).await?;
-            let stored =
-                stored.ok_or_else(|| PassError::Waiting(format!("release {target} is being moved")))?;
-            self.report_deployed(target, &stored, deployer::ReleaseDrift::default())
-                .await?;
-            return Ok(Outcome::After(LOCK_POLL));
+            return self.follow_peer(target).await;
         }
         let mut stored = if Target::claimed_by(&self.release).as_ref() == Some(target) {
             self.read(target).await?
@@ -329,10 +322,9 @@ impl Pass<'_> {
                     return Ok(Outcome::After(remaining.min(LOCK_POLL)));
                 }
                 (Step::Conflict(other), ..) => {
-                    let message = format!(
-                        "release {target} already exists with the chart {other:?}; uninstall it, or rename \
-                         the HelmChart"
-                    );
+                    let advice = "uninstall it, or rename the HelmChart";
+                    let message =
+                        format!("release {target} already exists with the chart {other:?}; {advice}");
                     return Err(failed("OwnedByAnother", message));
                 }
                 _ => {
@@ -342,6 +334,15 @@ impl Pass<'_> {
                 }
             }
         }
+    }
+
+    /// Reports the state of a release that another application deploys.
+    async fn follow_peer(&mut self, target: &Target) -> Result<Outcome, PassError> {
+        let stored = self.read(target).await?;
+        let stored = stored.ok_or_else(|| PassError::Waiting(format!("release {target} is being moved")))?;
+        self.report_deployed(target, &stored, deployer::ReleaseDrift::default())
+            .await?;
+        Ok(Outcome::After(LOCK_POLL))
     }
 
     /// Fails if another HelmRelease owns the release with a different chart or values.
