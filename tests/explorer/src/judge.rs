@@ -468,6 +468,9 @@ impl<'a> Member<'a> {
                     .to_string(),
                 )
             };
+            // A StatefulSet goes without its claims, so a purge may find only those.
+            let is_purged =
+                intent.cause == Cause::Purge && object.key.kind == Kind::Claim && past.had_deadline;
             let is_marked_chart = intent
                 .marked_chart
                 .is_some_and(|it| it.to_string() == object.key.name);
@@ -476,6 +479,7 @@ impl<'a> Member<'a> {
             {
                 self.allow(index, MayStay::Forever);
             }
+            self.objects[index].past.is_purged |= is_purged;
             return;
         };
         let (key, is_abandoned) = (object.key.clone(), has(&intent.abandoned, &object.key));
