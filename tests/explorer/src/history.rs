@@ -242,6 +242,7 @@ impl State {
                     };
                     require(items.iter().filter(|it| it.key == item.key).all(is_shareable))?;
                     require(!item.is_hook() || self.is_release(item.place))?;
+                    require(item.key != anchor(item.place.app).key)?;
                     if !has(&items, &anchor(item.place.app).key) {
                         items.push(anchor(item.place.app));
                     }
