@@ -4,7 +4,8 @@ use k8s_client::ObjectKey;
 use serde_json::Value;
 
 use crate::desired::Desired;
-use crate::{fields, step};
+use crate::plan::ObjectId;
+use crate::{fields, namespaces, step};
 
 /// Returns the configuration that takes over a live object, without the marker annotations.
 pub fn configuration(object: Value, live: &Value) -> Value {
@@ -13,15 +14,19 @@ pub fn configuration(object: Value, live: &Value) -> Value {
     object
 }
 
-/// Returns whether two applications share an object that they define in these two ways, whichever applies it first.
-pub fn are_equal(one: &Value, other: &Value) -> bool {
-    let [one, other] = [one, other].map(|it| Desired::new(it.clone(), &ObjectKey::new("", "")));
-    [(&one, &other), (&other, &one)]
-        .into_iter()
-        .all(|(later, first)| {
-            step::matches_content(later, &first.object)
-                || step::matches_other_definition(later, &first.object)
-        })
+/// Returns whether an application can share an object that another defines as `first`. Only for a Namespace, whose definitions are
+/// merged, does the order matter.
+pub fn can_share(later: &Value, first: &Value) -> bool {
+    let desired = |it: &Value| Desired::new(it.clone(), &ObjectKey::new("", ""));
+    let matches = |later: &Value, first: &Value| {
+        let (later, first) = (desired(later), desired(first).object);
+        step::matches_content(&later, &first) || step::matches_other_definition(&later, &first)
+    };
+    if !ObjectId::from_object(later).is("", "Namespace") {
+        return matches(later, first) && matches(first, later);
+    }
+    let both = [("first", first), ("later", later)].map(|it| (ObjectKey::new("", it.0), it.1.clone().into()));
+    namespaces::merged(&both, &both[0].0).is_some_and(|it| matches(later, &it))
 }
 
 #[test]
@@ -38,6 +43,28 @@ fn only_what_a_definition_adds_to_all_its_objects_may_differ() {
         ("{}", false),
     ] {
         let other = object("infra", serde_json::from_str(data).unwrap());
-        assert_eq!(are_equal(&first, &other), expected, "{data}");
+        assert_eq!(can_share(&first, &other), expected, "{data}");
+    }
+}
+
+#[test]
+fn a_namespace_conflicts_only_where_it_cannot_be_merged() {
+    let namespace = |labels: &str| {
+        let labels = Value::from_iter(labels.split(' ').filter_map(|it| it.split_once('=')));
+        serde_json::json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": labels}})
+    };
+    let enforce = "pod-security.kubernetes.io/enforce=baseline";
+    for (later, first, expected) in [
+        ("a=1", "b=1", true),
+        ("a=1", "a=2 b=1", false),
+        ("a=1", enforce, true),
+        (enforce, "a=1", false),
+        (enforce, enforce, true),
+    ] {
+        assert_eq!(
+            can_share(&namespace(later), &namespace(first)),
+            expected,
+            "{later} {first}"
+        );
     }
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::compare::{ChangeKind, ClusterChange, Interner, Payloads, changes_between, loses_data};
 use super::dry_run::HubObjects;
-use super::{Note, SubscriptionPlan};
+use super::{Note, Sibling, SubscriptionPlan};
 
 const MAX_NAMED_CLUSTERS: usize = 5;
 
@@ -28,6 +28,8 @@ pub(super) struct Renderer<'a> {
     /// The hub's objects with the edit, and without it.
     pub(super) states: Vec<&'a HubObjects>,
     pub(super) payloads: &'a Payloads,
+    /// The hub does not have their new charts yet.
+    pub(super) siblings: &'a [Sibling],
     pub(super) rendered: BTreeMap<String, Result<Vec<Value>, String>>,
 }
 
@@ -35,11 +37,7 @@ impl Renderer<'_> {
     pub(super) async fn expand(&mut self, plan: &mut SubscriptionPlan) {
         let (mut notes, mut interner) = (BTreeSet::new(), Interner::default());
         for cluster in &mut plan.clusters {
-            let mut all = self.states.iter().flat_map(|it| &it.clusters);
-            let own = all.find(|it| meta::namespace(it) == cluster.cluster.namespace);
-            let version = own
-                .and_then(|it| ManagedCluster::view(it).status().k8s_version())
-                .filter(|it| !it.is_empty());
+            let namespace = cluster.cluster.namespace.clone();
             for [old, new] in std::mem::take(&mut cluster.charts) {
                 let Some(chart) = new.as_ref().or(old.as_ref()) else {
                     continue;
@@ -58,8 +56,8 @@ impl Renderer<'_> {
                     ));
                 }
                 match (
-                    self.render(old.as_ref(), version).await,
-                    self.render(new.as_ref(), version).await,
+                    self.render(old.as_ref(), &namespace).await,
+                    self.render(new.as_ref(), &namespace).await,
                 ) {
                     (Ok(before), Ok(after)) => {
                         let [from, to] = [&old, &new].map(|it| {
@@ -80,8 +78,18 @@ impl Renderer<'_> {
         plan.notes.extend(notes.into_iter().map(Note::Remark));
     }
 
-    async fn render(&mut self, chart: Option<&Value>, version: Option<&str>) -> Result<Vec<Value>, String> {
+    /// Returns the objects of a chart in the cluster with this namespace.
+    pub(super) async fn render(
+        &mut self,
+        chart: Option<&Value>,
+        cluster: &str,
+    ) -> Result<Vec<Value>, String> {
         let Some(chart) = chart else { return Ok(Vec::new()) };
+        let mut clusters = self.states.iter().flat_map(|it| &it.clusters);
+        let version = clusters
+            .find(|it| meta::namespace(it) == cluster)
+            .and_then(|it| ManagedCluster::view(it).status().k8s_version())
+            .filter(|it| !it.is_empty());
         let key = json!([
             meta::namespaced_name(chart),
             chart["spec"],
@@ -139,6 +147,11 @@ impl Renderer<'_> {
             };
             return attached
                 .or_else(delivered)
+                .or_else(|| {
+                    self.siblings
+                        .iter()
+                        .find_map(|it| Some(it.directory.archives.get(&digest)?.to_vec()))
+                })
                 .ok_or_else(|| "you may not read the archive of an earlier revision".to_owned());
         }
         let secret =

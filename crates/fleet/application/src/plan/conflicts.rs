@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use distribution::Feed;
+use fleet_api::apps::HelmChart;
 use fleet_client::Hub;
 use futures::future::BoxFuture;
 use machinery::meta;
+use runtime::Chain;
 use serde_json::Value;
 
-use super::compare::{ChangeKind, ClusterChange, Content, by_namespace, identity};
+use super::charts::Renderer;
+use super::compare::{ChangeKind, ClusterChange, Content, ObjectChange, Objects, by_namespace, identity};
 use super::dry_run::{HubObjects, SimulationConfig, simulate};
 use super::remaining::Other;
 use super::{Intent, Note, Plan, PlanOptions, Sibling, read_live_state};
@@ -17,7 +20,7 @@ use crate::Error;
 use crate::source::Application;
 
 /// Objects, each with the namespace of a cluster.
-type Shared<'a> = Vec<(&'a str, &'a Feed)>;
+type Shared<'a> = BTreeSet<(&'a str, &'a Feed)>;
 
 /// Plans the other Subscriptions, as far as they share an object with the edited one.
 pub(super) struct Finder<'a> {
@@ -34,33 +37,32 @@ impl Finder<'_> {
         clusters: &[ClusterChange],
         own: &[Arc<Value>],
         others: &[Other],
+        mut renderer: Option<&mut Renderer<'_>>,
     ) -> Vec<Note> {
-        let (written, mut notes) = (written(clusters), Vec::new());
+        let mut notes = Vec::new();
         for other in others {
-            let shared = other
-                .feeds
-                .iter()
-                .filter_map(|it| written.get(&identity(it)))
-                .flatten();
-            let shared: Shared<'_> = shared
-                .filter(|it| other.clusters.contains(it.0))
-                .copied()
-                .collect();
+            let (name, shared) = (&other.name, shared(clusters, other, renderer.is_some()));
             if shared.is_empty() {
                 continue;
             }
-            let (name, theirs) = (&other.name, self.descriptions(&other.name).await);
-            match theirs.and_then(|theirs| differing(&shared, own, &theirs)) {
+            let compared = async {
+                let theirs = self
+                    .descriptions(name)
+                    .await
+                    .map_err(|it| Chain(&it).to_string())?;
+                let own = contents(own, &shared, renderer.as_deref_mut()).await?;
+                let theirs = contents(&theirs, &shared, renderer.as_deref_mut()).await?;
+                Ok::<_, String>(differing(&shared, &own, &theirs))
+            };
+            match compared.await {
                 Ok(found) => notes.extend(found.into_iter().map(|(feed, count)| {
                     Note::Remark(format!(
                         "{feed} has different content in Subscription {name}, so the later of the two fails in {count} cluster(s)."
                     ))
                 })),
-                Err(error) => notes.push(Note::Remark(format!(
-                    "Subscription {name} also has {}, and cannot be compared: {}.",
-                    shared[0].1,
-                    runtime::Chain(&error)
-                ))),
+                Err(error) => notes.extend(shared.first().map(|(_, feed)| {
+                    Note::Remark(format!("Subscription {name} may also have {feed}, and cannot be compared: {error}."))
+                })),
             }
         }
         notes
@@ -102,36 +104,71 @@ impl Finder<'_> {
     }
 }
 
-/// Returns what an edit adds or changes, by identity. The labels and annotations of a Namespace are merged, so it cannot conflict.
-fn written(clusters: &[ClusterChange]) -> BTreeMap<(String, Feed), Shared<'_>> {
-    let mut written = BTreeMap::<_, Shared<'_>>::new();
-    for ClusterChange { cluster, objects, .. } in clusters {
-        for change in objects.iter().filter(|it| it.object.kind != "Namespace") {
-            if matches!(change.kind, ChangeKind::Added | ChangeKind::Changed(_)) {
-                written
-                    .entry(identity(&change.object))
-                    .or_default()
-                    .push((&cluster.namespace, &change.object));
+/// Returns what an edit adds or changes and another Subscription has too, or may have in a chart.
+fn shared<'a>(clusters: &'a [ClusterChange], other: &Other, can_render: bool) -> Shared<'a> {
+    let (feeds, mut shared) = (
+        BTreeSet::from_iter(other.feeds.iter().map(identity)),
+        Shared::new(),
+    );
+    for ClusterChange { cluster, objects, .. } in clusters
+        .iter()
+        .filter(|it| other.clusters.contains(&it.cluster.namespace))
+    {
+        for ObjectChange { object, kind } in objects {
+            let is_added = *kind == ChangeKind::Added;
+            if (is_added || matches!(kind, ChangeKind::Changed(_))) && feeds.contains(&identity(object))
+                || is_added && can_render && other.chart_namespaces.contains(&object.namespace)
+            {
+                shared.insert((&cluster.namespace, object));
             }
         }
     }
-    written
+    shared
 }
 
-/// Returns in how many clusters each shared object differs between two Subscriptions' Descriptions.
+/// Returns the objects of Descriptions by cluster, with those of the charts that may have one of the `shared`.
+async fn contents(
+    descriptions: &[Arc<Value>],
+    shared: &Shared<'_>,
+    renderer: Option<&mut Renderer<'_>>,
+) -> Result<BTreeMap<String, Objects>, String> {
+    let mut all = by_namespace(descriptions).map_err(|it| Chain(&it).to_string())?;
+    let Some(renderer) = renderer else { return Ok(all) };
+    for (cluster, objects) in &mut all {
+        let missing = shared
+            .iter()
+            .filter(|it| it.0 == cluster && !objects.contains_key(&identity(it.1)));
+        let namespaces = BTreeSet::from_iter(missing.map(|it| it.1.namespace.as_str()));
+        let charts = objects
+            .values()
+            .filter(|it| it.feed().is_chart())
+            .filter_map(Content::visible);
+        for chart in Vec::from_iter(charts) {
+            if namespaces.contains("")
+                || namespaces.contains(HelmChart::view(&chart).spec().target_namespace())
+            {
+                let rendered = renderer.render(Some(&chart), cluster).await?.into_iter();
+                objects.extend(rendered.map(|it| (identity(&Feed::from_object(&it)), Content::Full(it))));
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// Returns in how many clusters each shared object differs between two Subscriptions.
 fn differing<'a>(
     shared: &Shared<'a>,
-    own: &[Arc<Value>],
-    theirs: &[Arc<Value>],
-) -> Result<BTreeMap<&'a Feed, usize>, Error> {
-    let (both, mut counts) = ([by_namespace(own)?, by_namespace(theirs)?], BTreeMap::new());
-    for (namespace, feed) in BTreeSet::from_iter(shared) {
+    own: &BTreeMap<String, Objects>,
+    theirs: &BTreeMap<String, Objects>,
+) -> BTreeMap<&'a Feed, usize> {
+    let mut counts = BTreeMap::new();
+    for (cluster, feed) in shared {
         if let [Some(Content::Full(own)), Some(Content::Full(theirs))] =
-            both.each_ref().map(|it| it.get(*namespace)?.get(&identity(feed)))
-            && !deployer::preview::are_equal(own, theirs)
+            [own, theirs].map(|it| it.get(*cluster)?.get(&identity(feed)))
+            && !deployer::preview::can_share(own, theirs)
         {
             *counts.entry(*feed).or_default() += 1;
         }
     }
-    Ok(counts)
+    counts
 }

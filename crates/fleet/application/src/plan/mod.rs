@@ -465,8 +465,6 @@ impl Edits {
                     options,
                     config: &config,
                 };
-                plan.notes
-                    .extend(finder.notes(&plan.clusters, &planned, &others).await);
                 for giver in &others {
                     if let Err(error) =
                         moves::show_edits(hub, &hub_objects, giver, &planned, &mut plan.clusters).await
@@ -477,19 +475,22 @@ impl Edits {
                         )));
                     }
                 }
-                descriptions.insert(meta::namespaced_name(&subscription), planned);
-                if let Some(helm) = &options.helm {
-                    let mut renderer = charts::Renderer {
-                        hub,
-                        helm,
-                        states: [&hub_objects].into_iter().chain(&unedited).collect(),
-                        payloads: &live.payloads,
-                        rendered: std::collections::BTreeMap::new(),
-                    };
+                let mut renderer = options.helm.as_ref().map(|helm| charts::Renderer {
+                    hub,
+                    helm,
+                    states: [&hub_objects].into_iter().chain(&unedited).collect(),
+                    payloads: &live.payloads,
+                    siblings: &options.siblings,
+                    rendered: std::collections::BTreeMap::new(),
+                });
+                if let Some(renderer) = &mut renderer {
                     renderer.expand(&mut plan).await;
                     remaining::mark_moves(&mut plan.clusters, &others);
                     moves::mark_moves_into_charts(&finder, &others, &mut plan.clusters).await;
                 }
+                let conflicts = finder.notes(&plan.clusters, &planned, &others, renderer.as_mut());
+                plan.notes.extend(conflicts.await);
+                descriptions.insert(meta::namespaced_name(&subscription), planned);
                 remaining::mark_namespaces(&mut plan.clusters, &others, &hub_objects.templates);
                 plan.notes.extend(charts::data_notes(&plan.clusters));
                 remaining::mark_waits(&mut plan.clusters, &others, &hub_objects.templates);

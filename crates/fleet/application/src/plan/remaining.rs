@@ -49,6 +49,8 @@ pub(super) struct Other {
     /// The namespaces of its clusters.
     pub(super) clusters: BTreeSet<String>,
     pub(super) feeds: Vec<Feed>,
+    /// The target namespaces of its charts.
+    pub(super) chart_namespaces: BTreeSet<String>,
     /// What the same commit takes from it.
     pub(super) dropped: Vec<Feed>,
     /// Whether the same commit changes it.
@@ -62,14 +64,21 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]
         .iter()
         .filter(|it| !meta::is_deleting(it));
     let mut all = Vec::from_iter(live.map(|it| {
+        let feeds = Resolver::new(it).objects();
+        let charts = feeds.iter().filter(|it| it.is_chart());
         Other {
+            chart_namespaces: chart_namespaces(
+                charts
+                    .flat_map(|it| hub_objects.templates.all(it))
+                    .map(|it| &**it),
+            ),
             name: meta::namespaced_name(it),
             clusters: Subscription::view(it)
                 .status()
                 .bound_namespaces()
                 .map(str::to_owned)
                 .collect(),
-            feeds: Resolver::new(it).objects(),
+            feeds,
             dropped: Vec::new(),
             is_changed: false,
         }
@@ -93,6 +102,7 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]
                     .cloned(),
             );
             other.feeds = feeds;
+            other.chart_namespaces = chart_namespaces(directory.objects.iter());
         } else if let Ok(selector) = LabelSelector::from_value(Source::view(source).spec().cluster_selector())
         {
             let selected = hub_objects
@@ -105,12 +115,20 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]
                 clusters,
                 dropped: Vec::new(),
                 is_changed: !feeds.is_empty(),
+                chart_namespaces: chart_namespaces(directory.objects.iter()),
                 feeds,
             });
         }
     }
     all.retain(|it| it.name != meta::namespaced_name(own));
     all
+}
+
+fn chart_namespaces<'a>(objects: impl Iterator<Item = &'a Value>) -> BTreeSet<String> {
+    let charts = objects.filter(|it| Feed::from_object(it).is_chart());
+    charts
+        .map(|it| HelmChart::view(it).spec().target_namespace().to_owned())
+        .collect()
 }
 
 fn delivering_to<'a>(others: &'a [Other], cluster: &str) -> impl Iterator<Item = &'a Other> {

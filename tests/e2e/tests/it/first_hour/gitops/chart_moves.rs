@@ -220,6 +220,21 @@ fn an_object_that_moves_between_releases_has_only_the_fields_of_the_last() {
         terminal.run("kubectl wait source a --for=condition=Ready --timeout=60s");
         assert_eq!(terminal.run(uid), before);
     }
+
+    // A manifest, and another release, that would have the object too.
+    let manifest = "{apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {first: other}}";
+    for other in [
+        manifest,
+        &helm_chart("third", "chart: ../web, targetNamespace: default"),
+    ] {
+        write(terminal, &[("deploy/b/web.yaml", other)]);
+        let shown = terminal
+            .run("commit conflict && tombolo source add b --url $PWD/deploy --path b --to-all --dry-run");
+        assert!(
+            shown.contains("ConfigMap default/web has different content in Subscription default/a"),
+            "{shown}"
+        );
+    }
 }
 
 #[test]
