@@ -1,10 +1,11 @@
 //! Lists the dropped objects that stay in the clusters, and the retention periods that do not work as written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleet_api::clusters::RetainedData;
 use fleet_api::feed::Feed;
 use fleet_api::retention;
+use fleet_api::rollouts::{Rollout, RolloutPhase};
 use machinery::meta;
 
 use super::{Problem, Scope, Severity, Snapshot, examples, pluralize, qualified_name};
@@ -19,15 +20,29 @@ enum Cause {
     Retention,
     HeldFor(String),
     LeftChart,
+    /// Another Subscription needs it, and has not replaced the content of a version that is rolled back.
+    FailedContent,
     Blocked,
 }
 
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
+    let rolled_back = BTreeSet::from_iter(snapshot.rollouts.iter().filter_map(|it| {
+        let (namespace, rollout) = (meta::namespace(it), Rollout::view(it));
+        (rollout.status().phase() == RolloutPhase::RolledBack)
+            .then(|| format!("{namespace}/{}", rollout.spec().subscription()))
+    }));
     // By Subscription.
     let mut groups: BTreeMap<(String, Cause), BTreeMap<Feed, Copies>> = BTreeMap::new();
     for cluster in snapshot.clusters.iter().flatten() {
         for data in retention::reported(cluster) {
             let cause = match data.held_for.clone() {
+                Some(_)
+                    if data.blocked
+                        && data.feed.kind != "Namespace"
+                        && rolled_back.contains(&data.subscription) =>
+                {
+                    Cause::FailedContent
+                }
                 _ if data.blocked => Cause::Blocked,
                 Some(other) => Cause::HeldFor(other),
                 None if data.until.is_some() => Cause::Retention,
@@ -89,6 +104,12 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
             "DataLeftChart",
             format!("a chart of Subscription {subscription} has left {count} with data"),
         ),
+        Cause::FailedContent => (
+            "RollbackIncomplete",
+            format!(
+                "a rollback of Subscription {subscription} has left the failed content in {count}; fix or revert the change"
+            ),
+        ),
         Cause::Blocked => (
             "DeletionBlocked",
             format!("{count} that Subscription {subscription} has dropped cannot be deleted yet"),
@@ -108,6 +129,8 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
             "Access is still open. Delete all that this Source has dropped, in all clusters",
             format!("tombolo source sync {name} -n {namespace} --force"),
         );
+    } else if *cause == Cause::FailedContent {
+        problem.severity = Severity::Error;
     } else if *cause != Cause::Blocked {
         problem.hint(
             if matches!(cause, Cause::HeldFor(_)) {
@@ -159,4 +182,28 @@ fn data_is_listed_once_for_all_clusters_also_without_its_subscription() {
     assert_eq!(causes(&snapshot), expected);
     snapshot.scope = Scope::Subscriptions;
     assert_eq!(causes(&snapshot), expected[3..]);
+}
+
+#[test]
+fn an_object_that_keeps_the_content_of_a_failed_version_is_an_error() {
+    use serde_json::json;
+
+    for (kind, held_for, phase, expected) in [
+        ("Service", Some("default/db"), "RolledBack", Severity::Error),
+        ("Service", Some("default/db"), "Complete", Severity::Warning),
+        ("Service", None, "RolledBack", Severity::Warning),
+        ("Namespace", Some("default/db"), "RolledBack", Severity::Warning),
+    ] {
+        let data = json!({"apiVersion": "v1", "kind": kind, "name": "web", "uid": "u", "subscription": "default/shop",
+            "heldFor": held_for, "reason": "it is needed", "blocked": true});
+        let rollout = json!({"metadata": {"namespace": "default"}, "spec": {"subscription": "shop"}, "status": {"phase": phase}});
+        let snapshot = Snapshot {
+            clusters: Some(vec![json!({"status": {"retainedData": [data]}}).into()]),
+            rollouts: vec![rollout.into()],
+            ..Snapshot::default()
+        };
+        let mut problems = Vec::new();
+        check(&snapshot, &mut problems);
+        assert_eq!(problems[0].severity, expected, "{kind} {held_for:?} {phase}");
+    }
 }

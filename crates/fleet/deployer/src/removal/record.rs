@@ -63,7 +63,7 @@ impl Removal<'_> {
                 .unwrap_or(&request.hub.application.name)
                 .to_owned(),
             until: meta::annotation(live, UNTIL).map(str::to_owned),
-            held_for: if let Some(Reason::MayMove(other)) = reason {
+            held_for: if let Some(Reason::MayMove(other) | Reason::Wanted(other)) = reason {
                 Some(other.clone())
             } else {
                 None

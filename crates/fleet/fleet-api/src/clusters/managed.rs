@@ -174,7 +174,7 @@ pub struct RetainedData {
     /// When it is deleted. Unset if it is held, or if a rollback left it and it stays until a later revision drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
-    /// The Subscription that may take it over with a Helm release that is not deployed yet.
+    /// The Subscription that needs it, or may take it over or replace it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_for: Option<String>,
     /// Why it stays, unless that is its deadline, a rollback or `heldFor`.
