@@ -13,7 +13,7 @@ use crate::{KeepReason, ObjectId};
 pub struct Hub {
     pub application: Application,
     pub interests: Vec<(ObjectId, Interest)>,
-    /// The application's drops that wait for the rest of their commits.
+    /// The drops of the application and its peers that wait for the rest of their commits.
     pub awaited: Vec<Awaited>,
     /// The releases that are not deployed yet, and may take objects over.
     pub receivers: Vec<Receiver>,

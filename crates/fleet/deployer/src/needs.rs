@@ -338,7 +338,14 @@ fn add_own_demand(entry: &Entry, description: Option<&Value>, hub: &mut Hub) {
         .iter()
         .filter_map(ObjectId::from_json)
         .filter(|it| !is_moved(it));
-    hub.interests.extend(newest.map(|it| (it, Interest::Newest)));
+    // The member gets it with its wave, even if the Rollout has yet to notice the revision.
+    let is_coming = version.is_some() && entry.gone_back.is_none() && !entry.selective;
+    let interest = if is_coming {
+        Interest::Demanded(entry.namespaced_name())
+    } else {
+        Interest::Newest
+    };
+    hub.interests.extend(newest.map(|it| (it, interest.clone())));
 }
 
 /// Returns the objects that a Description specifies, without those outside the namespaces that its Team has in the

@@ -19,9 +19,13 @@ impl Case<'_> {
     }
 
     fn awaits_commit(&self, is_data: bool) -> Option<Verdict> {
-        let is_listed =
-            |it: &Feed| (it.is_chart() || it.name == self.id.key.name) && self.id.is_from_feed(it);
-        let has_left_chart = self.release().is_some_and(|it| self.hub.wants(&it));
+        let release = self.release();
+        // What an uninstall has left behind is dropped with its chart.
+        let is_listed = |it: &Feed| {
+            (it.is_chart() || it.name == self.id.key.name) && self.id.is_from_feed(it)
+                || it.is_chart() && release.as_ref().is_some_and(|release| release.is_from_feed(it))
+        };
+        let has_left_chart = release.as_ref().is_some_and(|it| self.hub.wants(it));
         // What a step back takes out of a chart is not from the commit.
         let is_from_commit = self.row.follows_application || self.hub.application.gone_back.is_none();
         let is_held_by = |it: &&Awaited| {

@@ -17,28 +17,45 @@ pub(super) fn add(state: &HubState<'_>, hub: &mut Hub) {
     };
     hub.application.records_drops = own.records_drops && own.placement != Placement::No;
     hub.application.is_changing = own.gone_back.is_none() && (own.is_changing || own.may_roll_back);
-    // A deleted Description is no longer updated.
-    let description = descriptions(state, own).min_by_key(|it| meta::is_deleting(it));
-    let progress = description.map(drops::progress).unwrap_or_default();
     // The feeds do not have the names that overrides give to their objects.
     let is_renamed = descriptions(state, own).any(|it| {
         [OVERRIDES, MOVED_OBJECTS]
             .iter()
             .any(|key| meta::annotation(it, key).is_some())
     });
-    for (key, drop) in &own.drops {
-        let wait = progress.get(key).cloned().unwrap_or_else(|| drop.initial_wait());
-        hub.awaited.extend(wait.map(|wait| Awaited {
-            is_unread: drop.reader.is_some() && drop.receivers.is_empty(),
-            failure: failures(state, |name| drop.receivers.iter().any(|it| it.name == name)),
-            objects: drop.objects.clone().filter(|it| !is_renamed || it.is_empty()),
-            of_charts: drop.charts,
-            wait,
+    hub.awaited.extend(awaited(state, own).map(|mut it| {
+        it.objects.take_if(|all| is_renamed && !all.is_empty());
+        it
+    }));
+    // An object that a peer drops still has its previous owner, if the member has not seen the peer deliver it.
+    let of_peers = state
+        .demand
+        .peers(&state.owner.name)
+        .flat_map(|it| awaited(state, it));
+    hub.awaited
+        .extend(of_peers.filter(|it| it.objects.is_some()).map(|it| Awaited {
+            of_charts: false,
+            ..it
         }));
-    }
     if own.gone_back.is_some() {
         add_returning(state, own, hub);
     }
+}
+
+/// Returns the drops of a Subscription that wait in the member.
+fn awaited(state: &HubState<'_>, entry: &Entry) -> impl Iterator<Item = Awaited> {
+    entry.drops.iter().filter_map(move |(key, drop)| {
+        // A deleted Description is no longer updated.
+        let description = descriptions(state, entry).min_by_key(|it| meta::is_deleting(it));
+        let progress = description.and_then(|it| drops::progress(it).remove(key));
+        Some(Awaited {
+            wait: progress.unwrap_or_else(|| drop.initial_wait())?,
+            is_unread: drop.reader.is_some() && drop.receivers.is_empty(),
+            failure: failures(state, |name| drop.receivers.iter().any(|it| it.name == name)),
+            objects: drop.objects.clone(),
+            of_charts: drop.charts,
+        })
+    })
 }
 
 fn descriptions<'a>(state: &HubState<'a>, entry: &'a Entry) -> impl Iterator<Item = &'a Value> {

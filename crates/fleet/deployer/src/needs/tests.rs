@@ -271,6 +271,24 @@ fn a_rollout_deletes_data_only_once_it_is_complete() {
     }
 }
 
+/// The Rollout is still complete while it has not seen a revert.
+#[test]
+fn what_the_newest_revision_has_stays_unless_that_is_rolled_back() {
+    for (phase, expected) in [
+        ("Complete", "hold"),
+        ("Progressing", "hold"),
+        ("RolledBack", "delete"),
+    ] {
+        let (mut hub, live) = (running(Some("1"), &json!({})), created("Service", "shop", "web"));
+        hub.subscriptions[0]["spec"]["feeds"] = json!([ObjectId::from_object(&live).to_json()]);
+        hub.rollouts.push(
+            json!({"metadata": {"namespace": "default", "name": "a"}, "spec": {"subscription": "a"},
+            "status": {"phase": phase, "stableVersion": "1"}}),
+        );
+        assert_eq!(hub.decide(&live), expected, "{phase}");
+    }
+}
+
 #[test]
 fn a_rollback_keeps_what_the_failed_version_has_taken_over() {
     for (earlier, is_in_newest, expected) in [
@@ -582,5 +600,43 @@ fn an_operator_outlives_the_custom_objects_that_its_dependents_drop() {
             "{requires} {is_dropped} {is_undefined}"
         );
         assert_eq!(hub.decide(&created("Secret", "shop", "other")), "delete");
+    }
+}
+
+/// The member missed the time in which `b` had the object, so `a` still owns it.
+#[test]
+fn a_waiting_drop_holds_its_objects_whoever_owns_them() {
+    let (listed, other) = (created("Secret", "shop", "a"), created("Secret", "shop", "b"));
+    let feeds = Some(vec![ObjectId::from_object(&listed).to_feed()]);
+    for (objects, has_arrived, expected) in [
+        (feeds.clone(), false, "hold"),
+        (feeds, true, "delete"),
+        (None, false, "delete"),
+    ] {
+        let drop = fleet_api::drops::Drop {
+            objects,
+            reader: Some("default/c".into()),
+            ..Default::default()
+        };
+        let source = |name, waiting: Value| {
+            let annotations =
+                json!({fleet_api::sources::MANAGED: "true", fleet_api::drops::WAITING: waiting.to_string()});
+            subscription(
+                name,
+                "b",
+                &json!({"metadata": {"annotations": annotations}, "spec": {"feeds": []}}),
+            )
+        };
+        let mut hub = Hub::new(&[source("a", json!([])), source("b", json!([drop]))]);
+        hub.other_base = json!({"metadata": {"name": "b-xxxxx", "labels": {labels::SUBSCRIPTION_UID: "b"}}});
+        let progress = has_arrived.then(|| json!({drop.key(): null}).to_string());
+        hub.descriptions
+            .push(json!({"metadata": {"namespace": "ns", "name": "b-xxxxx-generic",
+            "annotations": {fleet_api::drops::PROGRESS: progress}}}));
+        assert_eq!(
+            [hub.decide(&listed), hub.decide(&other)],
+            [expected, "delete"],
+            "{drop:?} {has_arrived}"
+        );
     }
 }
