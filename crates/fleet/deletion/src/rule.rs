@@ -238,7 +238,7 @@ impl Case<'_> {
             None => {
                 let release = marks::installed_by(self.live).filter(|it| self.hub.wants(it));
                 let taken = release.filter(|_| may_move && own == Some(KeepReason::Adopted));
-                let taken = taken.map(|it| KeepReason::TakenOver(it.to_string()));
+                let taken = taken.map(KeepReason::TakenOver);
                 taken.or(application.keep.clone()).or(own).map(Verdict::Release)
             }
         }
@@ -317,7 +317,7 @@ impl Case<'_> {
     /// Condition 1, as far as the member knows.
     fn taken(&self, member: &Member<'_>) -> Option<Verdict> {
         if let Holder::Present(holder) = member.holder {
-            return Some(Verdict::Release(KeepReason::TakenOver(holder.to_string())));
+            return Some(Verdict::Release(KeepReason::TakenOver(holder.clone())));
         }
         let namespace = &self.id.key.namespace;
         let has_lost =

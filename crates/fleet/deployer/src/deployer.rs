@@ -35,7 +35,7 @@ use k8s_client::{
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 
 use self::orphans::Orphans;
 use self::parking::Parking;
@@ -138,6 +138,8 @@ pub struct Deployer {
     namespaces: Index<String, Arc<Contribution>>,
     /// When each Description's removals started waiting for the scheduler.
     waiting_since: Mutex<BTreeMap<ObjectKey, tokio::time::Instant>>,
+    /// See [`Self::new_holders`].
+    holders: broadcast::Sender<ObjectId>,
 }
 
 impl std::fmt::Debug for Deployer {
@@ -187,6 +189,7 @@ impl Deployer {
             takeovers: Mutex::default(),
             stamped: Mutex::default(),
             waiting_since: Mutex::default(),
+            holders: broadcast::Sender::new(64),
             config,
         }
     }
@@ -194,6 +197,14 @@ impl Deployer {
     /// Returns the cache of the member's Descriptions, which the Helm deployer shares.
     pub fn descriptions(&self) -> Cache {
         self.descriptions.clone()
+    }
+
+    /// Returns the releases that get an object from a manifest, and must restore its content. `None` stands for several.
+    pub fn new_holders(&self) -> impl futures::Stream<Item = Option<ObjectId>> + use<> {
+        futures::stream::unfold(self.holders.subscribe(), |mut holders| async {
+            let next = holders.recv().await;
+            (next != Err(broadcast::error::RecvError::Closed)).then(|| (next.ok(), holders))
+        })
     }
 
     /// Returns the cached Descriptions, in the plain form as far as their indexes are known.

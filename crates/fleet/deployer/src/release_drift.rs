@@ -81,6 +81,11 @@ pub struct ReleaseDrift {
 }
 
 impl ReleaseDrift {
+    /// Makes the next check read the objects, even if drift is ignored.
+    pub fn check_again(&mut self) {
+        self.hooks.mark_incomplete();
+    }
+
     /// Passes every message through `redact`.
     pub fn redact(&mut self, redact: impl Fn(&str) -> String) {
         let messages = [&mut self.remaining, &mut self.repaired, &mut self.warnings];

@@ -48,6 +48,7 @@ pub(crate) async fn take(
         if !is_shared && !is_same_application(&owner.name, &desired.owner.name) {
             meta::set_annotation(live, TAKEN_OVER, "true");
             if has_object(&stored, live) {
+                fields::helm::keep_marks(live);
                 return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
             }
         }

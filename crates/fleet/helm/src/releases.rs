@@ -5,7 +5,7 @@ mod reconcile;
 mod report;
 mod uninstall;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -121,6 +121,7 @@ impl Releases {
             queue: queue(),
             reports: queue(),
             records: Mutex::default(),
+            holders: Mutex::default(),
             rendered: Mutex::default(),
             locks: Mutex::default(),
             watches: Watches::default(),
@@ -202,6 +203,8 @@ struct Controller<'a> {
     reports: Queue<String>,
     /// By HelmRelease.
     records: Mutex<BTreeMap<String, Record>>,
+    /// The HelmReleases that have got an object from a manifest since their last check for drift.
+    holders: Mutex<BTreeSet<String>>,
     /// What the chart of each HelmRelease rendered, until that is deployed.
     rendered: Mutex<BTreeMap<String, Rendered>>,
     /// The releases being reconciled. Two HelmReleases may name the same one.
@@ -223,6 +226,9 @@ impl Controller<'_> {
             .on_change(&self.config.descriptions, |it| self.description_changed(it))
             .on_event(self.watches.changes(), |(kind, it)| {
                 self.workload_changed(kind, &it)
+            })
+            .on_event(self.config.deployer.new_holders(), |it| {
+                self.requeue_holder(it.as_ref())
             })
             .serve(self.stop, |name| self.reconcile(name));
         let reports = k8s_client::controller::Controller::for_queue(&self.reports, 1);
@@ -294,6 +300,17 @@ impl Controller<'_> {
                     .is_none_or(|it| matches!(it.state, State::Waiting(_)))
             {
                 self.queue.add(name);
+            }
+        }
+    }
+
+    /// Requeues the HelmReleases of a release, or all.
+    fn requeue_holder(&self, holder: Option<&deployer::plan::ObjectId>) {
+        for release in self.releases.list() {
+            let id = Target::from_release(&release).map(|it| deployer::release::id(&it));
+            if holder.is_none() || id.as_ref().ok() == holder {
+                self.holders.locked().insert(meta::name(&release).to_owned());
+                self.queue.add(meta::name(&release).to_owned());
             }
         }
     }

@@ -435,6 +435,24 @@ fn what_leaves_a_chart_waits_for_its_commit_and_for_a_revert() {
 }
 
 #[test]
+fn what_an_uninstall_has_left_waits_with_its_chart() {
+    let marks = json!({APPLIED_HASH: null, "meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"});
+    for (chart, expected) in [("web", false), ("other", true)] {
+        let feed = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "name": chart});
+        let mut world = World::default();
+        world.hub.awaited.push(deletion::Awaited {
+            objects: Some(vec![fleet_api::feed::Feed::from_value(&feed)]),
+            of_charts: false,
+            wait: fleet_api::drops::Wait::default(),
+            is_unread: false,
+            failure: String::new(),
+        });
+        let live = annotated(ours("Deployment", "web"), marks.clone());
+        assert_eq!(world.deletes(Cause::Drop, &live), expected, "{chart}");
+    }
+}
+
+#[test]
 fn a_roots_namespace_waits_for_the_workloads_that_the_old_tool_has_delivered() {
     let labels = json!({"kustomize.toolkit.fluxcd.io/namespace": "flux-system", "kustomize.toolkit.fluxcd.io/name": "held"});
     let mut world = World::new([&with(
@@ -471,7 +489,7 @@ fn an_adopted_object_that_moves_into_a_chart_passes_to_its_release() {
             Verdict::Release(KeepReason::Adopted)
         );
         world.hub.interests.push((release.clone(), Interest::Newest));
-        let taken = KeepReason::TakenOver(release.to_string());
+        let taken = KeepReason::TakenOver(release.clone());
         assert_eq!(
             world.decide(Cause::Drop, &live),
             Verdict::Release(taken),

@@ -96,6 +96,9 @@ impl Deployer {
                 RemovalResult::Released(reason) => {
                     tracing::info!(description = %key, object = %id, why = %reason, "object kept");
                     record_kept(format!("{id} is not deleted: {reason}"));
+                    if let deletion::KeepReason::TakenOver(holder) = reason {
+                        self.holders.send(holder).ok();
+                    }
                 }
                 // A newer state of this Description has it again, and may be replaced before it is reconciled.
                 RemovalResult::HandedOver(owner) if owner == *key => {

@@ -22,6 +22,16 @@ fn is_helm(entry: &Value) -> bool {
 /// Edits `managedFields` as if the deployer had written Helm's fields, so that its next apply removes those that the
 /// template lacks. A chart's resource policy stays.
 pub(crate) fn inherit(live: &mut Value) {
+    reassign(live, is_helm, "helm");
+}
+
+/// Edits `managedFields` so that the deployer's next apply leaves the marks of a release that still has the object.
+pub(crate) fn keep_marks(live: &mut Value) {
+    reassign(live, |_| false, "helm-marks");
+}
+
+/// Gives the deployer the fields of its client-side writes and of the `is_taken` entries, except the marks, which go to `keeper`.
+fn reassign(live: &mut Value, is_taken: fn(&Value) -> bool, keeper: &str) {
     let path = |(map, key)| ["metadata", map, key].map(PathElement::field);
     let mut marks = FieldSet::default();
     MARKS.into_iter().for_each(|it| marks.insert(&path(it)));
@@ -29,7 +39,7 @@ pub(crate) fn inherit(live: &mut Value) {
     with_policy.insert(&path(("annotations", HELM_RESOURCE_POLICY)));
     let (mut all, mut kept) = (Vec::new(), FieldSet::default());
     for mut entry in fields::entries(live).cloned() {
-        let is_helm = is_helm(&entry);
+        let is_helm = is_taken(&entry);
         // The Helm deployer has written the marks of an object that it took over or repaired.
         if is_helm || fields::is_client_side(&entry) {
             let (set, stays) = (
@@ -44,7 +54,7 @@ pub(crate) fn inherit(live: &mut Value) {
     }
     if !kept.is_empty() {
         all.push(json!({
-            "manager": "helm", "operation": "Update", "apiVersion": live["apiVersion"],
+            "manager": keeper, "operation": "Update", "apiVersion": live["apiVersion"],
             "fieldsType": "FieldsV1", "fieldsV1": kept.to_value(),
         }));
     }
@@ -128,5 +138,22 @@ mod tests {
         assert_eq!(applied(&live), Some(json!({"spec": {"env": [{"name": "A"}]}})));
         live["metadata"]["managedFields"] = given_back(&live);
         assert_eq!(applied(&live), None);
+    }
+
+    #[test]
+    fn the_marks_of_a_release_outlive_a_manifest_whoever_wrote_them() {
+        for (manager, prepare) in [fleet_api::names::AGENT, "helm"]
+            .into_iter()
+            .flat_map(|it| [inherit, keep_marks].map(|prepare| (it, prepare)))
+        {
+            let fields = json!({"f:metadata": {"f:annotations": {"f:meta.helm.sh/release-name": {}}}});
+            let mut live = json!({"metadata": {"annotations": {"meta.helm.sh/release-name": "a"},
+                "managedFields": [{"manager": manager, "operation": "Update", "fieldsV1": fields}]}});
+            prepare(&mut live);
+            if let Some(migrated) = fields::migrate_managed_fields(&live, &live) {
+                live["metadata"]["managedFields"] = migrated;
+            }
+            assert_eq!(applied(&live), None, "{manager}");
+        }
     }
 }

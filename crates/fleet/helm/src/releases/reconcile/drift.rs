@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clock::MutexExt as _;
 use deployer::plan::ObjectId;
 use deployer::{DriftPolicy, ReleaseDrift, Restore};
 use fleet_api::annotations;
@@ -58,15 +59,23 @@ impl Pass<'_> {
         if self.has_run {
             return Ok((ReleaseDrift::default(), AFTER_RUN));
         }
-        let (effective, previous) = if self.is_sync_due(stored) {
+        let (effective, mut previous) = if self.is_sync_due(stored) {
             (DriftPolicy::Repair, ReleaseDrift::default())
         } else {
             (policy, self.previous_drift())
         };
         let member = self.identity(meta::namespace(&stored.secret)).await?.deploying;
+        let (name, holders) = (meta::name(&self.release), &self.controller.holders);
+        let is_holder = holders.locked().remove(name);
+        if is_holder {
+            previous.check_again();
+        }
         let deployer = &self.controller.config.deployer;
         let check = deployer.check_release(&member, &self.release, stored, effective, previous);
-        let mut drift = check.await.map_err(PassError::Member)?;
+        let checked = check
+            .await
+            .inspect_err(|_| holders.locked().extend(is_holder.then(|| name.to_owned())));
+        let mut drift = checked.map_err(PassError::Member)?;
         if !drift.returned.is_empty() {
             let (target, objects) = (&stored.target(), &stored.objects());
             for object in &drift.returned {
