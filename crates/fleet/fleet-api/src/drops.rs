@@ -72,7 +72,8 @@ pub struct Drop {
     /// `None` stands for all that the application drops.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<Vec<Feed>>,
-    /// Whether the commit changes a chart. Only the members know what that drops, and it cannot return.
+    /// Whether the commit changes a chart of the application, or of a receiver that is stable. Only the members know what that drops or
+    /// takes over, and neither can return.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub charts: bool,
     /// While the receivers are not all known, a Source that has yet to read the commit.

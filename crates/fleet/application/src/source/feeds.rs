@@ -20,7 +20,7 @@ use crate::{Error, applied};
 pub struct Difference {
     /// The objects that some cluster loses.
     pub dropped: Vec<Feed>,
-    /// Whether it changes a chart or its values, so that a release may drop objects.
+    /// Whether it changes a chart or its values, so that a release may drop objects, or take over the dropped ones.
     pub changes_charts: bool,
 }
 
@@ -132,14 +132,16 @@ impl Application<'_> {
         .into();
         let charts = directory.charts_digest();
         let has_chart = stored.values().flatten().flatten().any(|it| it.1.is_chart());
+        let dropped = Vec::from_iter(
+            missing(&stored, &built)
+                .union(&missing(&undone, &built))
+                .map(|it| (*it).clone()),
+        );
         Ok(Difference {
-            changes_charts: has_chart
+            changes_charts: (has_chart || !dropped.is_empty())
                 && !charts.is_empty()
                 && charts != Changes::of(live).unwrap_or_default().charts,
-            dropped: missing(&stored, &built)
-                .union(&missing(&undone, &built))
-                .map(|it| (*it).clone())
-                .collect(),
+            dropped,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use distribution::ordering::receivers::{self, InCluster, Stage};
+use distribution::ordering::receivers::{self, Charts, InCluster, Stage};
 use distribution::render::drops::Returned;
 use distribution::rows::DescriptionRow;
 use distribution::sync::{Deployer, deployer_of};
@@ -47,7 +47,8 @@ impl Delivery {
                     .iter()
                     .map(|it| self.stage_of(it, base, subscription, &cluster)),
             );
-            let wait = receivers::wait(drop, &stages);
+            let charts = Charts::new(drop, &stages, |it| self.has_charts(it, subscription));
+            let wait = receivers::wait(drop, &stages, charts);
             // An earlier agent keeps only what its Descriptions list.
             if let Some(wait) = wait
                 .as_ref()
@@ -63,8 +64,14 @@ impl Delivery {
                         .map(|it| it.0.name.clone())
                         .chain([meta::namespaced_name(subscription)]),
                 );
+                let may_be_in_chart = |feed: &Feed| {
+                    let is_listed = || !self.indexes().subscriptions.find(&feed_key(feed)).is_empty();
+                    is_supported && charts.keep_objects && !feed.is_chart() && !is_listed()
+                };
                 let returns = |feed: &Feed| {
-                    (!wait.is_data_only || may_hold_data(feed)) && !self.has_other_owner(feed, base, &former)
+                    (!wait.is_data_only || may_hold_data(feed))
+                        && !may_be_in_chart(feed)
+                        && !self.has_other_owner(feed, base, &former)
                 };
                 waiting
                     .returned
@@ -110,16 +117,23 @@ impl Delivery {
         })
     }
 
+    /// A Team learns nothing about the Subscriptions of others.
+    fn subscription_of_receiver(&self, receiver: &Receiver, own: &Value) -> Option<Arc<Value>> {
+        let team = |it: &Value| self.tenancy().owner(meta::namespace(it)).team().cloned();
+        let (namespace, name) = receiver.name.split_once('/')?;
+        let found = self.shared.cache(&SUBSCRIPTIONS).get(Some(namespace), name);
+        found.filter(|it| !meta::is_deleting(it) && team(it) == team(own))
+    }
+
+    fn has_charts(&self, receiver: &Receiver, own: &Value) -> bool {
+        self.subscription_of_receiver(receiver, own)
+            .is_some_and(|it| Feed::all_from_spec(&it).iter().any(Feed::is_chart))
+    }
+
     fn stage_of(&self, receiver: &Receiver, base: &Value, own: &Value, cluster: &Value) -> Stage {
         let (job, namespace) = (Job::Base(ObjectKey::from_object(base)), meta::namespace(base));
         self.drop_waits.begin(&receiver.name, &job);
-        // A Team learns nothing about the Subscriptions of others.
-        let team = |it: &Value| self.tenancy().owner(meta::namespace(it)).team().cloned();
-        let found = receiver
-            .name
-            .split_once('/')
-            .and_then(|it| self.shared.cache(&SUBSCRIPTIONS).get(Some(it.0), it.1));
-        let Some(subscription) = found.filter(|it| !meta::is_deleting(it) && team(it) == team(own)) else {
+        let Some(subscription) = self.subscription_of_receiver(receiver, own) else {
             return receivers::stage(receiver, cluster, None);
         };
         self.drop_waits

@@ -118,8 +118,29 @@ impl InCluster<'_> {
     }
 }
 
+/// What the charts of a commit mean for its drop. Only a member knows which objects they take over, and such an object must not
+/// return as a manifest while its chart stays. It is therefore kept instead, for as long as a receiver may go back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Charts {
+    /// Whether a chart has not gone back.
+    pub keep_objects: bool,
+    /// Whether one could stay while a receiver goes back.
+    may_stay: bool,
+}
+
+impl Charts {
+    pub fn new(drop: &Drop, stages: &[Stage], has_charts: impl Fn(&Receiver) -> bool) -> Self {
+        let with_charts = drop.receivers.iter().zip(stages).filter(|it| has_charts(it.0));
+        let latest = with_charts.map(|it| *it.1).max();
+        Self {
+            keep_objects: drop.charts || latest > Some(Stage::GoneBack),
+            may_stay: drop.charts || latest.is_some() && stages.len() > 1,
+        }
+    }
+}
+
 /// Returns what a drop waits for in a cluster, given the stage of each receiver there.
-pub fn wait(drop: &Drop, stages: &[Stage]) -> Option<Wait> {
+pub fn wait(drop: &Drop, stages: &[Stage], charts: Charts) -> Option<Wait> {
     let slowest = drop.receivers.iter().zip(stages).min_by_key(|it| it.1);
     match slowest {
         Some((receiver, stage))
@@ -127,7 +148,7 @@ pub fn wait(drop: &Drop, stages: &[Stage]) -> Option<Wait> {
         {
             Some(Wait {
                 receiver: receiver.name.clone(),
-                is_data_only: *stage == Stage::Running,
+                is_data_only: *stage == Stage::Running && !charts.may_stay,
             })
         }
         Some(_) | None => drop.reader.as_ref().and(drop.initial_wait()),
@@ -175,11 +196,43 @@ mod tests {
                 reader: reader.map(str::to_owned),
                 ..Drop::default()
             };
-            let wait = wait(&drop, &stages);
+            let wait = wait(&drop, &stages, Charts::default());
             assert_eq!(
                 wait.as_ref().map(|it| (&*it.receiver, it.is_data_only)),
                 expected,
                 "{stages:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn what_a_chart_may_have_taken_is_kept_instead_of_returning() {
+        // Only the first receiver can have charts. The results: whether objects stay out, and whether only data waits.
+        for (is_own, has_charts, stages, expected) in [
+            (false, false, &[Running, Running][..], (false, true)),
+            (false, true, &[Running], (true, true)),
+            (false, true, &[GoneBack], (false, false)),
+            (false, true, &[Running, Running], (true, false)),
+            (false, true, &[Running, GoneBack], (true, false)),
+            (false, true, &[GoneBack, Running], (false, false)),
+            (true, false, &[Running], (true, false)),
+            (true, true, &[GoneBack], (true, false)),
+        ] {
+            let receiver = |index: usize| Receiver {
+                name: index.to_string(),
+                ..Receiver::default()
+            };
+            let drop = Drop {
+                receivers: (0..stages.len()).map(receiver).collect(),
+                charts: is_own,
+                ..Drop::default()
+            };
+            let charts = Charts::new(&drop, stages, |it| has_charts && it.name == "0");
+            let is_data_only = wait(&drop, stages, charts).unwrap().is_data_only;
+            assert_eq!(
+                (charts.keep_objects, is_data_only),
+                expected,
+                "{is_own} {has_charts} {stages:?}"
             );
         }
     }

@@ -6,6 +6,7 @@ use application::source::Difference;
 use clock::MutexExt as _;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::drops::{self, Drop, Receiver};
+use fleet_api::feed::Feed;
 use k8s_client::ObjectKey;
 use k8s_client::controller::{Action, Plan};
 use machinery::meta;
@@ -167,6 +168,8 @@ impl Pass<'_> {
                 }
                 self.find_receivers(drop, subscription, remote).await?;
             }
+            let mut keys = drop.receivers.iter().map(|it| key_of(&it.name));
+            drop.charts |= keys.any(|it| self.stable_with_charts(&it, subscription).is_some());
             drop.receivers.retain(|it| {
                 it.revision.is_none()
                     || it.checked != newest(it)
@@ -181,6 +184,14 @@ impl Pass<'_> {
             reconciler.update_status_soon(root);
         }
         Ok(all)
+    }
+
+    /// Returns the Subscription of a receiver that is no longer waited for, and whose charts may have taken objects over.
+    pub(super) fn stable_with_charts(&self, key: &ObjectKey, own: &Value) -> Option<std::sync::Arc<Value>> {
+        let found = self.reconciler.subscriptions.get_key(key);
+        found.filter(|it| {
+            Feed::all_from_spec(it).iter().any(Feed::is_chart) && self.unstable(key, own).is_none()
+        })
     }
 
     /// Returns the Subscription of a receiver, unless that is stable in all clusters that it shares with `own`.

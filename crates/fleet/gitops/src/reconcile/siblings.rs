@@ -89,11 +89,17 @@ impl Pass<'_> {
             None => applications,
         };
         let before = drop.clone();
+        let is_changed = |it: &Arc<Value>| {
+            matches!(commits, Commits::Known(..)) || drops::may_have_changed(it, &before, &checkout.target.id)
+        };
+        drop.charts |= candidates.iter().any(|key| {
+            self.stable_with_charts(key, subscription)
+                .as_ref()
+                .is_some_and(is_changed)
+        });
         let changed = candidates.iter().filter_map(|key| {
-            let found = self.unstable(key, subscription)?;
-            (matches!(commits, Commits::Known(..))
-                || drops::may_have_changed(&found, &before, &checkout.target.id))
-            .then(|| (key.to_string(), Sibling::Changed(found)))
+            let found = self.unstable(key, subscription).filter(is_changed)?;
+            Some((key.to_string(), Sibling::Changed(found)))
         });
         drops::set_receivers(drop, behind.into_iter().chain(changed));
         Ok(())
