@@ -185,7 +185,7 @@ impl Planner<'_> {
             }
             Edit::Relabel(_) => (
                 self.label(next).into_iter().collect(),
-                [vec![Wait::Delivered], self.ready(next)].concat(),
+                [vec![Wait::Delivered], self.ready(next), self.removed(next)].concat(),
             ),
             Edit::Disconnect => (Vec::new(), Vec::new()),
             Edit::Reconnect => (Vec::new(), [vec![Wait::Delivered], self.ready(next)].concat()),

@@ -128,6 +128,11 @@ impl Watcher {
             let mut version = String::new();
             let mut watch = || -> anyhow::Result<()> {
                 for event in retry("a watch", || api.watch(&path, &version)?.context("not found"))? {
+                    // A hub that is killed sooner than it sends bookmarks compacts versions that this watch has passed.
+                    if let Some(oldest) = oldest_version(&event) {
+                        oldest.clone_into(&mut version);
+                        break;
+                    }
                     ensure!(event["type"] != "ERROR", "{}", event["object"]["message"]);
                     text(&event["object"]["metadata"]["resourceVersion"]).clone_into(&mut version);
                     handle(&watcher, &event)?;
@@ -139,13 +144,17 @@ impl Watcher {
         });
     }
 
-    /// Watches a history's custom objects while their CRD exists. A new watch begins with the objects that exist.
+    /// Watches a history's custom objects while their CRD exists. After an error event, it begins again with the objects that exist.
     fn follow_widgets(self: &Arc<Self>, api: &Api, member: usize, id: &str) {
         let (watcher, api, id) = (Arc::clone(self), api.clone(), id.to_owned());
         std::thread::spawn(move || {
+            let mut version = String::new();
             while lock(&watcher.records).contains_key(&id) {
-                if let Ok(Some(events)) = api.watch(&collection(Kind::Widget, &id, None), "") {
-                    events.for_each(|event| drop(watcher.note_member(member, Kind::Widget, &event)));
+                if let Ok(Some(events)) = api.watch(&collection(Kind::Widget, &id, None), &version.clone()) {
+                    for event in events {
+                        text(&event["object"]["metadata"]["resourceVersion"]).clone_into(&mut version);
+                        watcher.note_member(member, Kind::Widget, &event);
+                    }
                 }
                 pause(Duration::from_millis(500));
             }
@@ -190,6 +199,12 @@ impl Watcher {
         );
         Some(id)
     }
+}
+
+/// Returns the oldest resource version that the server has, if an event says that the watch has expired.
+fn oldest_version(event: &Value) -> Option<&str> {
+    let versions = text(&event["object"]["message"]).strip_prefix("too old resource version: ")?;
+    versions.split_once('(')?.1.strip_suffix(')')
 }
 
 /// Reports a simulated member's claim as bound, which Helm waits for.

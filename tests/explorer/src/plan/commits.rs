@@ -15,7 +15,7 @@ impl Planner<'_> {
             return (actions, vec![Wait::Delivered]);
         }
         let (Some(defect), Some(failed)) = (&next.defect, next.defective_app()) else {
-            let removed = before.apps.difference(&next.apps).copied().map(Wait::Deleted);
+            let removed = self.removed(next);
             let delivered = settings.refactors.then_some(Wait::Delivered);
             return (
                 actions,
@@ -41,6 +41,11 @@ impl Planner<'_> {
         waits.extend(others.copied().map(Wait::Ready));
         waits.extend(settings.refactors.then_some(Wait::Delivered));
         (actions, waits)
+    }
+
+    pub(super) fn removed(&self, next: &State) -> Vec<Wait> {
+        let removed = self.state.apps.difference(&next.apps);
+        removed.copied().map(Wait::Deleted).collect()
     }
 
     pub(super) fn ready(&self, state: &State) -> Vec<Wait> {
@@ -112,10 +117,13 @@ impl Planner<'_> {
                 promises.earlier.clone_from(&last.after.promises.earlier);
             }
             let missed = self.steps.iter().rev().take_while(|it| it.after.is_offline);
-            for Step { after: intent, .. } in missed.filter(|_| *edit == Edit::Reconnect) {
-                promises.catch_up(&intent.promises, &next.items);
+            for Step { after: intent, .. } in missed {
+                if *edit == Edit::Reconnect {
+                    promises.catch_up(&intent.promises, &next.items);
+                }
                 during.missed.extend(intent.wanted.iter().cloned());
             }
+            after.missed.clone_from(&during.missed);
             (during.promises, after.promises) = (promises.clone(), promises);
             return;
         };

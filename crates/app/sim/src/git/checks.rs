@@ -75,15 +75,16 @@ impl Round {
             .collect()
     }
 
-    /// Returns whether the commits differ in any Source but this one.
+    /// Returns whether the commits differ in any Source but this one, or in its definition, after which it waits for the others to
+    /// read the commit.
     fn changes_other(&self, source: &str) -> bool {
         let others = |commit: &Commit| {
             let Layout {
                 mut apps, mut items, ..
             } = commit.layout.clone();
-            apps.remove(source);
+            let defined = apps.remove(source);
             items.retain(|_, it| it.source != source);
-            (apps, items)
+            (apps, items, defined.map(|it| App { version: 0, ..it }))
         };
         self.commits.windows(2).any(|it| others(&it[0]) != others(&it[1]))
     }
