@@ -47,6 +47,17 @@ pub(super) async fn run(
             .map(|it| it * 1e3 / count as f64)
     };
 
+    let add_cost = async |figures: &mut Figures, commit: &str, cpu_before: f64, start: Instant| {
+        syncs.await_ready(0..count, commit).await?;
+        figures.add(
+            "… until all Sources report the commit, s",
+            start.elapsed().as_secs_f64(),
+        );
+        await_quiet(hub).await?;
+        figures.add("… the hub's CPU ms for each Source", cpu()? - cpu_before);
+        anyhow::Ok(())
+    };
+
     let (commit, before, start) = (repository.push()?, cpu()?, Instant::now());
     each(0..count, async |index| {
         let names = Vec::from_iter(selected(index).map(cluster_name));
@@ -73,13 +84,7 @@ pub(super) async fn run(
         "a commit to one Source, from the webhook to its clusters, s",
         seconds,
     );
-    syncs.await_ready(0..count, &commit).await?;
-    figures.add(
-        "… until all Sources report the commit, s",
-        start.elapsed().as_secs_f64(),
-    );
-    await_quiet(hub).await?;
-    figures.add("… the hub's CPU ms for each Source", cpu()? - before);
+    add_cost(&mut figures, &commit, before, start).await?;
 
     let (_, seconds) = fleet.edit(count / 2, 3, CLUSTERS_PER_SOURCE).await?;
     figures.add("a commit to another Source reaches its clusters, s", seconds);
@@ -100,13 +105,7 @@ pub(super) async fn run(
         "a commit that moves an object to another Source and edits it, s",
         seconds,
     );
-    syncs.await_ready(0..count, &commit).await?;
-    figures.add(
-        "… until all Sources report the commit, s",
-        start.elapsed().as_secs_f64(),
-    );
-    await_quiet(hub).await?;
-    figures.add("… the hub's CPU ms for each Source", cpu()? - before);
+    add_cost(&mut figures, &commit, before, start).await?;
     figures.add("the hub's peak memory after all that, MB", peak_mb(&hub.process)?);
     Ok(figures)
 }
