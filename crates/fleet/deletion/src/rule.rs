@@ -204,8 +204,8 @@ impl Case<'_> {
         })
     }
 
-    /// Condition 1. An object with its own protection waits for a Subscription that needs it, and for its application's charts, so that it can
-    /// move.
+    /// Condition 1. An object with its own protection waits for a Subscription that needs it, for the rest of its commit and for its
+    /// application's charts, so that it can move.
     fn not_ours(&self) -> Option<Verdict> {
         // Access is revoked even in a cluster that keeps its objects.
         if marks::is_team_binding(self.live) && !is_annotated(self.live) {
@@ -229,6 +229,13 @@ impl Case<'_> {
             .filter(|it| it.peer.is_none() && !it.has_failed);
         let may_move =
             self.row.follows_application && own.is_some() && own == marks::protection(self.live) && !is_kept;
+        if may_move
+            && application.keep.is_none()
+            && !self.is_purged()
+            && let Some(verdict) = self.awaits_commit(false)
+        {
+            return Some(verdict);
+        }
         match own_charts
             .next()
             .filter(|_| may_move && application.keep.is_none())

@@ -18,21 +18,24 @@ impl Case<'_> {
             .or_else(|| self.awaits_chart(member, is_data))
     }
 
-    fn awaits_commit(&self, is_data: bool) -> Option<Verdict> {
+    pub(super) fn awaits_commit(&self, is_data: bool) -> Option<Verdict> {
+        let is_listed =
+            |it: &Feed| (it.is_chart() || it.name == self.id.key.name) && self.id.is_from_feed(it);
         let release = self.release();
-        // What an uninstall has left behind is dropped with its chart.
-        let is_listed = |it: &Feed| {
-            (it.is_chart() || it.name == self.id.key.name) && self.id.is_from_feed(it)
-                || it.is_chart() && release.as_ref().is_some_and(|release| release.is_from_feed(it))
-        };
         let has_left_chart = release.as_ref().is_some_and(|it| self.hub.wants(it));
         // What a step back takes out of a chart is not from the commit.
         let is_from_commit = self.row.follows_application || self.hub.application.gone_back.is_none();
         let is_held_by = |it: &&Awaited| {
+            // The commit has dropped its chart, or moved that to another application.
+            let mut charts = it.objects.iter().flatten().filter(|it| it.is_chart());
+            let has_chart = release
+                .as_ref()
+                .is_some_and(|release| charts.any(|it| release.is_from_feed(it)));
             let is_dropped = self.row.follows_application
-                && it.objects.as_ref().is_none_or(|all| all.iter().any(is_listed))
+                && (has_chart || it.objects.as_ref().is_none_or(|all| all.iter().any(is_listed)))
                 && (is_data || is_kept_for_rollback(self.live) || !it.wait.is_data_only);
-            (is_dropped || it.of_charts && has_left_chart && is_from_commit) && !self.keeps_out(&it.failure)
+            (is_dropped || (it.of_charts || has_chart) && has_left_chart && is_from_commit)
+                && !self.keeps_out(&it.failure)
         };
         let awaited = self.hub.awaited.iter().find(is_held_by);
         let awaited = awaited.filter(|it| !is_revocation(self.live) || it.is_unread)?;

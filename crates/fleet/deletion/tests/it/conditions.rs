@@ -435,7 +435,7 @@ fn what_leaves_a_chart_waits_for_its_commit_and_for_a_revert() {
 }
 
 #[test]
-fn what_an_uninstall_has_left_waits_with_its_chart() {
+fn an_object_waits_with_its_chart_if_that_is_dropped_or_moved() {
     let marks = json!({APPLIED_HASH: null, "meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"});
     for (chart, expected) in [("web", false), ("other", true)] {
         let feed = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "name": chart});
@@ -449,6 +449,12 @@ fn what_an_uninstall_has_left_waits_with_its_chart() {
         });
         let live = annotated(ours("Deployment", "web"), marks.clone());
         assert_eq!(world.deletes(Cause::Drop, &live), expected, "{chart}");
+        let moved = (
+            ObjectId::release("shop", "web"),
+            Interest::Demanded("default/b".to_owned()),
+        );
+        world.hub.interests.push(moved);
+        assert_eq!(world.deletes(Cause::Upgrade, &live), expected, "{chart}");
     }
 }
 

@@ -633,6 +633,12 @@ fn a_waiting_drop_holds_its_objects_whoever_owns_them() {
         hub.descriptions
             .push(json!({"metadata": {"namespace": "ns", "name": "b-xxxxx-generic",
             "annotations": {fleet_api::drops::PROGRESS: progress}}}));
+        // A chart of the receiver could not take it over once it is released.
+        let marked = merged(
+            listed.clone(),
+            &json!({"metadata": {"annotations": {KEEP: "true"}}}),
+        );
+        assert_eq!(hub.decide(&marked), expected.replace("delete", "release"));
         assert_eq!(
             [hub.decide(&listed), hub.decide(&other)],
             [expected, "delete"],
