@@ -243,7 +243,7 @@ impl State {
                     require(items.iter().filter(|it| it.key == item.key).all(is_shareable))?;
                     require(!item.is_hook() || self.is_release(item.place))?;
                     require(item.key != anchor(item.place.app).key)?;
-                    if !has(&items, &anchor(item.place.app).key) {
+                    if !has_app(&items, item.place.app) {
                         items.push(anchor(item.place.app));
                     }
                     items.push(item.clone());
@@ -251,7 +251,7 @@ impl State {
             }
             Change::Remove(removed) => items.retain(|it| !removed.contains(&(it.key.clone(), it.place))),
             Change::Move(keys, to) => {
-                require(has(&items, &anchor(to.app).key))?;
+                require(has_app(&items, to.app))?;
                 for key in keys {
                     let mut copies = items.iter_mut().filter(|it| it.key == *key);
                     let item = copies.next()?;
@@ -280,11 +280,11 @@ impl State {
                 .filter(|it| it.key == *key)
                 .for_each(|it| it.version += 1),
             Change::Create(app) => {
-                require(!has(&items, &anchor(*app).key))?;
+                require(!has_app(&items, *app))?;
                 items.push(anchor(*app));
             }
             Change::Merge(from, to) => {
-                require(from != to && has(&items, &anchor(*to).key))?;
+                require(from != to && has_app(&items, *to))?;
                 items.retain(|it| !settings.has_root() || *it != anchor(*from));
                 let moved = items
                     .iter_mut()
@@ -294,7 +294,7 @@ impl State {
                 items.retain(|it| seen.insert((it.key.clone(), it.place)));
             }
             Change::MoveChart(chart, to) => {
-                require(has(&items, &anchor(*to).key))?;
+                require(has_app(&items, *to))?;
                 items
                     .iter_mut()
                     .filter(|it| it.place.chart == Some(*chart))
@@ -350,7 +350,7 @@ impl State {
             .iter()
             .any(|it| *it != app && differ(&self.items, &items, *it));
         require(if settings.refactors {
-            has(&items, &anchor(app).key)
+            has_app(&items, app)
                 && gives_unchanged(&self.items, &items, app)
                 && can_go_back(&self.items, &items, app)
         } else {
@@ -369,8 +369,8 @@ impl State {
         require(is_deliverable(&self.items, &items))?;
         // A root loses an application with its definition, and a Source refuses an empty directory.
         self.apps
-            .retain(|app| !settings.has_root() || has(&items, &anchor(*app).key));
-        require(self.apps.iter().all(|app| has(&items, &anchor(*app).key)))?;
+            .retain(|app| !settings.has_root() || has_app(&items, *app));
+        require(self.apps.iter().all(|app| has_app(&items, *app)))?;
         let charts = BTreeSet::from_iter(
             items
                 .iter()
@@ -401,6 +401,12 @@ impl State {
         self.previous = Some(std::mem::replace(&mut self.items, items));
         Some(())
     }
+}
+
+/// Another application may share its anchor.
+fn has_app(items: &[Item], app: App) -> bool {
+    let own = anchor(app);
+    items.iter().any(|it| it.key == own.key && it.place == own.place)
 }
 
 /// The ConfigMap that an application always has, because a Source refuses an empty directory.

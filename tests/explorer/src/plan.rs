@@ -183,10 +183,7 @@ impl Planner<'_> {
                     .map(|app| (run(line, app), Wait::Restored(app)))
                     .unzip()
             }
-            Edit::Relabel(_) => (
-                self.label(next).into_iter().collect(),
-                [vec![Wait::Delivered], self.ready(next), self.removed(next)].concat(),
-            ),
+            Edit::Relabel(_) => (self.label(next).into_iter().collect(), self.relabeled(next)),
             Edit::Disconnect => (Vec::new(), Vec::new()),
             Edit::Reconnect => (Vec::new(), [vec![Wait::Delivered], self.ready(next)].concat()),
             Edit::Delete(_) if self.renderer.settings.has_root() => self.commit(next),

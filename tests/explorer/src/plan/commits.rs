@@ -43,7 +43,19 @@ impl Planner<'_> {
         (actions, waits)
     }
 
-    pub(super) fn removed(&self, next: &State) -> Vec<Wait> {
+    /// A root is still ready until it notices a relabel, so this waits for the applications that come and go.
+    pub(super) fn relabeled(&self, next: &State) -> Vec<Wait> {
+        let added = next.apps.difference(&self.state.apps).copied().map(Wait::Ready);
+        [
+            added.collect(),
+            vec![Wait::Delivered],
+            self.removed(next),
+            self.ready(next),
+        ]
+        .concat()
+    }
+
+    fn removed(&self, next: &State) -> Vec<Wait> {
         let removed = self.state.apps.difference(&next.apps);
         removed.copied().map(Wait::Deleted).collect()
     }
