@@ -227,8 +227,8 @@ impl Case<'_> {
             .receivers
             .iter()
             .filter(|it| it.peer.is_none() && !it.has_failed);
-        let may_move =
-            self.row.follows_application && own.is_some() && own == marks::protection(self.live) && !is_kept;
+        // A mark that only the hub has would not outlast a wait.
+        let may_move = self.row.follows_application && own.is_some() && own == marks::protection(self.live);
         if may_move
             && application.keep.is_none()
             && !self.is_purged()

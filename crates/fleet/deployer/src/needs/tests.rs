@@ -639,6 +639,19 @@ fn a_waiting_drop_holds_its_objects_whoever_owns_them() {
             &json!({"metadata": {"annotations": {KEEP: "true"}}}),
         );
         assert_eq!(hub.decide(&marked), expected.replace("delete", "release"));
+        let mut with_mark = Hub {
+            descriptions: hub.descriptions.clone(),
+            other_base: hub.other_base.clone(),
+            ..Hub::new(&hub.subscriptions)
+        };
+        let kept = json!([ObjectId::from_object(&listed).to_json()]).to_string();
+        meta::set_annotation(
+            &mut with_mark.descriptions[0],
+            distribution::render::kept::ANNOTATION,
+            &kept,
+        );
+        assert_eq!(with_mark.decide(&marked), hub.decide(&marked));
+        assert_eq!(with_mark.decide(&listed), "release");
         assert_eq!(
             [hub.decide(&listed), hub.decide(&other)],
             [expected, "delete"],
