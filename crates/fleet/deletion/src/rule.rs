@@ -241,10 +241,11 @@ impl Case<'_> {
             .filter(|_| may_move && application.keep.is_none())
         {
             Some(receiver) => Some(Verdict::WaitForRelease(receiver.release.clone())),
-            // The release must learn that the object existed before.
+            // The release must learn that the object existed before, and restore the content that a manifest has changed.
             None => {
                 let release = marks::installed_by(self.live).filter(|it| self.hub.wants(it));
-                let taken = release.filter(|_| may_move && own == Some(KeepReason::Adopted));
+                let is_marked = own == Some(KeepReason::Annotated) && application.keep.is_none();
+                let taken = release.filter(|_| may_move && (is_marked || own == Some(KeepReason::Adopted)));
                 let taken = taken.map(KeepReason::TakenOver);
                 taken.or(application.keep.clone()).or(own).map(Verdict::Release)
             }

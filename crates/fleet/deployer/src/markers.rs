@@ -34,18 +34,21 @@ fn unmark_patch() -> Value {
 
 /// Returns the merge patch that releases an object. Its content stays, except for metadata added to an adopted object.
 pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
-    let mut patch = unmark_patch();
+    let (mut patch, is_marked) = (unmark_patch(), protection(live) == Some(KeepReason::Annotated));
     // Its new holder must know that it may delete it.
     if matches!(reason, KeepReason::TakenOver(_)) {
         for key in [annotations::ORIGIN, annotations::TAKEN_OVER, retention::PERIOD] {
             meta::ensure_annotations(&mut patch).remove(key);
+        }
+        if is_marked && let Some(managed) = crate::fields::helm::without_protection(live) {
+            patch["metadata"]["managedFields"] = managed;
         }
     } else if let Some(managed) = crate::fields::flux::given_back(live) {
         patch["metadata"]["managedFields"] = managed;
     } else {
         crate::fields::argocd::give_back(live, &mut patch);
     }
-    if !matches!(reason, KeepReason::Annotated | KeepReason::Inherited(_)) {
+    if !is_marked && !matches!(reason, KeepReason::Annotated | KeepReason::Inherited(_)) {
         for (map, key) in desired::added_metadata(live) {
             patch["metadata"][map][key] = Value::Null;
         }

@@ -253,7 +253,10 @@ impl Removal<'_> {
             }
             Verdict::Release(reason) => {
                 if !terms::is_optional(live) || matches!(reason, KeepReason::Inherited(_)) {
-                    self.protect_namespace_of(id, &reason).await?;
+                    let mark = deletion::marks::protection(live).filter(|it| *it == KeepReason::Annotated);
+                    let mark = mark.filter(|_| matches!(reason, KeepReason::TakenOver(_)));
+                    self.protect_namespace_of(id, mark.as_ref().unwrap_or(&reason))
+                        .await?;
                 }
                 let patch = markers::release_patch(live, &reason);
                 return self

@@ -482,18 +482,21 @@ fn a_namespace_keeps_its_deadline_while_its_retained_contents_are_not_decided_on
 }
 
 #[test]
-fn an_adopted_object_that_moves_into_a_chart_passes_to_its_release() {
+fn an_adopted_or_marked_object_that_moves_into_a_chart_passes_to_its_release() {
     let release = ObjectId::release("shop", "db");
-    let moved = json!({
-        fleet_api::annotations::ORIGIN: "adopted",
-        "meta.helm.sh/release-name": "db", "meta.helm.sh/release-namespace": "shop",
-    });
-    for kind in ["ConfigMap", "PersistentVolumeClaim", "Deployment"] {
-        let (mut world, live) = (World::default(), annotated(ours(kind, "a"), moved.clone()));
-        assert_eq!(
-            world.decide(Cause::Drop, &live),
-            Verdict::Release(KeepReason::Adopted)
-        );
+    let protections = [
+        (fleet_api::annotations::ORIGIN, "adopted", KeepReason::Adopted),
+        (fleet_api::annotations::KEEP, "true", KeepReason::Annotated),
+    ];
+    let kinds = ["ConfigMap", "PersistentVolumeClaim", "Deployment"];
+    for (kind, (key, value, reason)) in kinds
+        .into_iter()
+        .flat_map(|kind| protections.clone().map(|it| (kind, it)))
+    {
+        let moved =
+            json!({key: value, "meta.helm.sh/release-name": "db", "meta.helm.sh/release-namespace": "shop"});
+        let (mut world, live) = (World::default(), annotated(ours(kind, "a"), moved));
+        assert_eq!(world.decide(Cause::Drop, &live), Verdict::Release(reason));
         world.hub.interests.push((release.clone(), Interest::Newest));
         let taken = KeepReason::TakenOver(release.clone());
         assert_eq!(

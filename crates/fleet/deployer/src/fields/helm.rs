@@ -1,6 +1,7 @@
 //! Passes the fields of an object between Helm and the deployer when it moves. Pure.
 
-use fleet_api::annotations::HELM_RESOURCE_POLICY;
+use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP};
+use fleet_api::data::has_prune_guard;
 use machinery::json::{entries, items, text};
 use machinery::managed::{FieldSet, PathElement};
 use machinery::meta;
@@ -72,6 +73,30 @@ pub(crate) fn given_back(live: &Value) -> Value {
     renamed.collect()
 }
 
+/// Returns the `managedFields` in which the deployer has not applied the object's marks against deletion, so that those stay when
+/// a release restores its own content.
+pub(crate) fn without_protection(live: &Value) -> Option<Value> {
+    let mut marks = FieldSet::default();
+    for map in ["annotations", "labels"] {
+        for (key, value) in entries(&live["metadata"][map]) {
+            if [KEEP, HELM_RESOURCE_POLICY].contains(&key.as_str())
+                || has_prune_guard(&json!({"metadata": {map: {key: value}}}))
+            {
+                marks.insert(&["metadata", map, key].map(PathElement::field));
+            }
+        }
+    }
+    let edited = fields::entries(live).cloned().map(|mut entry| {
+        if fields::is_our_apply(&entry) {
+            entry["fieldsV1"] = fields::field_set(&entry).difference(&marks).to_value();
+        }
+        entry
+    });
+    fields::entries(live)
+        .any(fields::is_our_apply)
+        .then(|| edited.collect())
+}
+
 /// Returns the part of a live object that the deployer has applied, if any. It outlives the last applied configuration.
 pub(crate) fn applied(live: &Value) -> Option<Value> {
     part(live, fields::is_our_apply)
@@ -138,6 +163,26 @@ mod tests {
         assert_eq!(applied(&live), Some(json!({"spec": {"env": [{"name": "A"}]}})));
         live["metadata"]["managedFields"] = given_back(&live);
         assert_eq!(applied(&live), None);
+    }
+
+    #[test]
+    fn a_mark_against_deletion_is_not_part_of_what_a_release_undoes() {
+        for (key, value) in [
+            (KEEP, "true"),
+            (HELM_RESOURCE_POLICY, "keep"),
+            ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+            ("argocd.argoproj.io/sync-options", "Prune=false"),
+        ] {
+            let fields = json!({"f:metadata": {"f:annotations": {format!("f:{key}"): {}, "f:note": {}}}});
+            let mut live = json!({"metadata": {"annotations": {key: value, "note": "a"},
+                "managedFields": [{"manager": fleet_api::names::FIELD_MANAGER, "operation": "Apply", "fieldsV1": fields}]}});
+            live["metadata"]["managedFields"] = without_protection(&live).unwrap();
+            assert_eq!(
+                applied(&live).unwrap()["metadata"]["annotations"],
+                json!({"note": "a"}),
+                "{key}"
+            );
+        }
     }
 
     #[test]
