@@ -75,7 +75,7 @@ fn next_status(pod: &Value, timers: &mut Timers) -> Option<Value> {
     }
 }
 
-fn new_condition(kind: &str, is_true: bool, reason: &str, now: Timestamp) -> Value {
+pub(crate) fn new_condition(kind: &str, is_true: bool, reason: &str, now: Timestamp) -> Value {
     let mut condition = json!({
         "type": kind, "status": if is_true { "True" } else { "False" }, "lastTransitionTime": format_time(now),
     });

@@ -86,7 +86,7 @@ pub fn plan(specs: &[NodeSpec], snapshot: &Snapshot, now: Timestamp, name_seed: 
     daemonsets::plan(snapshot, name_seed, &mut actions);
     jobs::plan(snapshot, &now_text, name_seed, &mut quota, &mut actions);
     claims::plan(snapshot, &mut actions);
-    scheduling::plan(snapshot, &mut actions);
+    scheduling::plan(snapshot, timers.now, &mut actions);
     kubelet::plan(snapshot, &mut timers, &mut actions);
     budgets::plan(snapshot, &mut timers, &mut actions);
     Plan {

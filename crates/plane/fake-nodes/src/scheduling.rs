@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
+use machinery::conditions::condition;
 use machinery::quantity::Quantity;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::action::Action;
 use crate::claims;
-use crate::snapshot::{Snapshot, containers, is_terminating, name, namespace, text};
+use crate::kubelet::new_condition;
+use crate::snapshot::{PODS, Snapshot, containers, is_terminating, name, namespace, text};
 
 /// Amounts of resources: free on a node, or requested by a pod.
 #[derive(Debug, Clone, Copy)]
@@ -17,7 +20,7 @@ struct Resources {
     pods: i128,
 }
 
-pub(crate) fn plan(snapshot: &Snapshot, actions: &mut Vec<Action>) {
+pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp, actions: &mut Vec<Action>) {
     let mut free_by_node: BTreeMap<&str, (Resources, &Value)> = snapshot
         .nodes
         .iter()
@@ -63,6 +66,14 @@ pub(crate) fn plan(snapshot: &Snapshot, actions: &mut Vec<Action>) {
                 namespace: namespace(pod).to_owned(),
                 name: name(pod).to_owned(),
                 node: (*node).to_owned(),
+            });
+        } else if condition(pod, "PodScheduled").is_none() {
+            actions.push(Action::Patch {
+                resource: &PODS,
+                namespace: Some(namespace(pod).to_owned()),
+                name: name(pod).to_owned(),
+                subresource: Some("status"),
+                patch: json!({"status": {"conditions": [new_condition("PodScheduled", false, "Unschedulable", now)]}}),
             });
         }
     }
