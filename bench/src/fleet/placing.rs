@@ -5,6 +5,7 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
+use placement::rules::RuleCache;
 use placement::{
     Cluster, ClusterKey, Config, Decision, FailOver, Fleet, Inventory, Prediction, Snapshot, Subscription,
     decide,
@@ -47,7 +48,51 @@ pub(super) fn run(table: &mut Table) -> anyhow::Result<()> {
         }
         add(figure, decision(&fleet, &subscription, percentage, bound_to)?);
     }
+    with_rules(&mut add)?;
     change(&mut fleet, &mut add)
+}
+
+/// Chooses the ten best of all clusters by a CEL filter and a score: with no answers cached, and after a relabel.
+fn with_rules(add: &mut impl FnMut(Figure, f64)) -> anyhow::Result<()> {
+    let rules = json!([
+        {"name": "allowed", "filter": "cluster.metadata.labels['bench.example/dimension-3'] != 'value-7'"},
+        {"name": "cost", "score": "-double(cluster.metadata.annotations['bench.example/cost'])"},
+    ]);
+    let profile =
+        json!({"schedulerName": "default", "pluginConfig": [{"name": "CEL", "args": {"rules": rules}}]});
+    let config =
+        Config::parse(&json!({"profiles": [profile]})).map_err(|errors| anyhow::anyhow!("{errors:?}"))?;
+    let cluster = |index: usize, relabeled: &str| {
+        let mut object = data::cluster(index);
+        object["metadata"]["annotations"]["bench.example/cost"] = json!(format!("0.{index}"));
+        object["metadata"]["labels"]["bench.example/relabeled"] = json!(relabeled);
+        config.cluster(&object).context("a cluster")
+    };
+    let mut fleet: Fleet = (0..CLUSTERS)
+        .map(|index| cluster(index, "no"))
+        .collect::<anyhow::Result<_>>()?;
+    let subscriber = json!({"clusterAffinity": {}, "subGroupStrategy": {"minClusters": 10}});
+    let subscription = Subscription::from_value(
+        &json!({"spec": {"schedulingBySubGroup": true, "subscribers": [subscriber]}}),
+    )?;
+    let profile = config.profile("default").context("no profile")?;
+    let is_bound = |fleet: &Fleet, cache: &RuleCache| {
+        let placement = decide(&Snapshot {
+            rule_cache: Some(cache),
+            ..Snapshot::new(&subscription, fleet, profile)
+        });
+        placement.obstacles.is_empty() && matches!(placement.decision, Decision::Bind { .. })
+    };
+    add(
+        Figure::RulesColdMicros,
+        median(|| _ = black_box(is_bound(&fleet, &RuleCache::default()))),
+    );
+    let cache = RuleCache::default();
+    ensure!(is_bound(&fleet, &cache), "the rules fail");
+    fleet.put(cluster(42, "yes")?);
+    ensure!(is_bound(&fleet, &cache), "the rules fail");
+    add(Figure::RulesEvaluated, (cache.evaluated() - CLUSTERS) as f64);
+    Ok(())
 }
 
 fn cluster(index: usize) -> Option<Cluster> {
@@ -96,7 +141,10 @@ fn decision(
     let predictions: BTreeMap<ClusterKey, Prediction> = match decide(&asking).decision {
         Decision::Predict(asked) => {
             let answer = |(index, key): (u32, &&ClusterKey)| {
-                ((*key).clone(), Ok(vec![Some(index % 17), Some(index % 5), None]))
+                (
+                    (*key).clone(),
+                    Ok(vec![Some((index % 17).into()), Some((index % 5).into()), None]),
+                )
             };
             (0..).zip(&asked).map(answer).collect()
         }
@@ -148,7 +196,7 @@ fn change(fleet: &mut Fleet, add: &mut impl FnMut(Figure, f64)) -> anyhow::Resul
     let state = |value: &str| {
         let mut object = data::cluster(42);
         object["metadata"]["labels"]["bench.example/dimension-3"] = json!(value);
-        CachedCluster::from_value(&object).context("a cluster")
+        CachedCluster::from_value(&object, &Config::default()).context("a cluster")
     };
     let states = [state("value-1")?, state("value-2")?];
     fleet.put(states[0].cluster.clone());

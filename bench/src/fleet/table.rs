@@ -16,13 +16,15 @@ pub(super) enum Figure {
     ReplicationFewMicros,
     DynamicMicros,
     DynamicAllMicros,
+    RulesColdMicros,
+    RulesEvaluated,
     ChangeMicros,
     ChangeWakes,
     ChangeDecides,
 }
 
 impl Figure {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
         Self::Seconds,
         Self::ProcessorSeconds,
         Self::PeakMb,
@@ -32,6 +34,8 @@ impl Figure {
         Self::ReplicationFewMicros,
         Self::DynamicMicros,
         Self::DynamicAllMicros,
+        Self::RulesColdMicros,
+        Self::RulesEvaluated,
         Self::ChangeMicros,
         Self::ChangeWakes,
         Self::ChangeDecides,
@@ -48,6 +52,8 @@ impl Figure {
             Self::ReplicationFewMicros => "… to 500 of them, µs",
             Self::DynamicMicros => "… divide by capacity, default sample, µs",
             Self::DynamicAllMicros => "… divide by capacity, all clusters, µs",
+            Self::RulesColdMicros => "… a CEL filter and a score, nothing cached, µs",
+            Self::RulesEvaluated => "… clusters evaluated again after a relabel",
             Self::ChangeMicros => "a cluster is relabelled: index update, µs",
             Self::ChangeWakes => "… Subscriptions requeued, of 2,000",
             Self::ChangeDecides => "… of which really affected",

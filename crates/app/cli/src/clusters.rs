@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use application::clusters::{confirm_labels, label};
+use application::clusters::{confirm_edit, label};
 use application::metadata::{ExistingValues, MetadataChanges, MetadataField};
 use fleet_api::agent_cas;
 use fleet_api::clusters::{ManagedCluster, is_cordoned};
@@ -134,14 +134,8 @@ pub async fn label_clusters(
 ) -> Result<(), Error> {
     let clusters = select(hub, names, selector).await?;
     let selected = Vec::from_iter(&clusters);
-    confirm_labels(
-        hub,
-        &selected,
-        changes,
-        existing,
-        &mut Terminal::new(hub, out, confirm),
-    )
-    .await?;
+    let relabeled = |it: &Value| changes.relabeled(it, existing);
+    confirm_edit(hub, &selected, relabeled, &mut Terminal::new(hub, out, confirm)).await?;
     let mut failures = Failures::default();
     for cluster in selected {
         let edited = label(hub, cluster, changes, existing).await.map_err(Error::from);

@@ -147,7 +147,7 @@ fn document(
             let scores: BTreeMap<&str, i64> = row
                 .scores
                 .iter()
-                .map(|score| (score.plugin.name(), score.score))
+                .map(|score| (score.name.as_str(), score.score))
                 .collect();
             json!({
                 "namespace": row.cluster.namespace, "name": row.cluster.name, "bound": row.bound,

@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use application::clusters::{Scheduling, set_scheduling};
+use application::clusters::{Scheduling, confirm_edit, replacements, set_scheduling, with_scheduling};
 use fleet_api::annotations::{EXPEL, KEEP};
 use fleet_api::apps::{DESCRIPTIONS, Description};
 use fleet_api::clusters::{MANAGED_CLUSTERS, is_ready};
@@ -15,6 +15,7 @@ use k8s_client::{DeleteOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 
+use crate::terminal::Terminal;
 use crate::{Confirm, DeliveredObjects, Error};
 use fleet_client::{Hub, Lister as _};
 
@@ -25,11 +26,13 @@ const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Cordons or uncordons clusters.
 ///
 /// # Errors
-/// Fails before changing anything if a name is unknown. Otherwise returns the error of the first rejected update.
+/// Fails before changing anything if a name is unknown or the user declines. Otherwise returns the error of the first
+/// rejected update.
 pub async fn cordon(
     hub: &Hub,
     names: &[String],
     desired: Scheduling,
+    confirm: Confirm,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let all = fleet_client::clusters::list(hub, "").await?;
@@ -41,7 +44,10 @@ pub async fn cordon(
         Scheduling::Cordoned => "cordoned",
         Scheduling::Uncordoned => "uncordoned",
     };
-    for cluster in selected? {
+    let selected = selected?;
+    let edited = |it: &Value| with_scheduling(it, desired);
+    confirm_edit(hub, &selected, edited, &mut Terminal::new(hub, out, confirm)).await?;
+    for cluster in selected {
         let name = meta::name(cluster);
         let changed = set_scheduling(hub, cluster, desired).await?;
         writeln!(
@@ -83,6 +89,12 @@ pub async fn remove_cluster(
             .map_err(failed())?;
     }
     let keep = delivered == DeliveredObjects::Keep || has(KEEP) || has(EXPEL);
+    if confirm == Confirm::Ask {
+        replacements(hub, &cluster)
+            .await?
+            .iter()
+            .for_each(|it| hub.warn(it));
+    }
     if !keep && confirm == Confirm::Ask {
         let descriptions = hub
             .client

@@ -107,6 +107,7 @@ pub(crate) fn start_roles(
     env: &Env,
     excluded: &[Role],
     feature_gates: &str,
+    placement: scheduler::PlacementConfig,
     controllers_config: controllers::Config,
     tasks: &mut Supervisor,
 ) -> Result<Hub, Error> {
@@ -126,7 +127,10 @@ pub(crate) fn start_roles(
         .metrics()
         .add_scrape_hook(move |text| text.push_str(&metrics_source.metrics()));
     if !excluded.contains(&Role::Scheduler) {
-        let scheduler_config = scheduler::Config::default().with_gates(feature_gates)?;
+        let scheduler_config = scheduler::Config {
+            placement,
+            ..scheduler::Config::default().with_gates(feature_gates)?
+        };
         let metrics = scheduler_config.metrics.clone();
         plane
             .server

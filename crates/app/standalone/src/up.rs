@@ -63,6 +63,8 @@ pub struct UpConfig {
     pub without: Vec<Role>,
     /// The `--feature-gates` of the fleet's roles, including the simulated members' agents.
     pub feature_gates: String,
+    /// The scheduler's profiles.
+    pub placement: scheduler::PlacementConfig,
     /// The settings of the hub's control plane.
     pub settings: Settings,
     /// The Helm binary of the controllers and of the simulated members.
@@ -416,6 +418,7 @@ async fn start_roles(
         env,
         &config.without,
         &config.feature_gates,
+        config.placement.clone(),
         controllers,
         roles,
     )?;

@@ -631,6 +631,7 @@ fn up_config(mut args: UpArgs) -> anyhow::Result<UpConfig> {
     Ok(UpConfig {
         allows_downgrade: args.allow_downgrade,
         feature_gates,
+        placement: roles::placement_config(args.scheduler_config.as_deref())?,
         search: args.search.config()?,
         helm: args.helm.on_hub(&args.sources.credential_helper),
         shared_payloads: !args.delivery.no_shared_payloads,

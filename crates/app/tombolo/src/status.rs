@@ -151,10 +151,11 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             cli::remove_cluster(&hub.await?, &name, delivered, yes.confirm(&[]), out).await
         }
         Some(ClustersCommand::Cordon { names }) => {
-            cli::cordon(&hub.await?, &names, Scheduling::Cordoned, out).await
+            // A cordon unbinds nothing.
+            cli::cordon(&hub.await?, &names, Scheduling::Cordoned, cli::Confirm::Skip, out).await
         }
-        Some(ClustersCommand::Uncordon { names }) => {
-            cli::cordon(&hub.await?, &names, Scheduling::Uncordoned, out).await
+        Some(ClustersCommand::Uncordon { names, yes }) => {
+            cli::cordon(&hub.await?, &names, Scheduling::Uncordoned, yes.confirm(&[]), out).await
         }
     };
     Ok(outcome?)

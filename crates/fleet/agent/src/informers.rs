@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 /// The member's node and pod caches. Each watch starts on first use.
 pub(crate) struct Informers {
-    member: Client,
+    pub(crate) member: Client,
     /// Whether the predictor needs pod requests. Otherwise pods are only counted.
     has_predictor: bool,
     nodes: OnceLock<Cache>,

@@ -2,21 +2,25 @@
 //!
 //! To the hub it is a server at the member's `localhost:PORT` that speaks Clusternet's predictor protocol. No port is
 //! opened: only the tunnel reaches it. This module handles HTTP. `placement` computes the capacity from the caches in
-//! [`Informers`].
+//! [`Informers`], and from the objects of the workload's namespace, which are listed for each request.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ::tunnel::{BoxIo, Dialer, DialerError};
 use bytes::Bytes;
+use clock::Env;
+use fleet_api::kubernetes::{LIMIT_RANGES, PODS, RESOURCE_QUOTAS};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use placement::capacity::Requirements;
+use k8s_client::{Client, ListOptions};
+use placement::capacity::{Namespace, Requirements};
 use placement::predict;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -38,6 +42,7 @@ pub(crate) struct Predictor {
     address: String,
     fallback: Arc<dyn Dialer>,
     metrics: Metrics,
+    env: Env,
 }
 
 impl Predictor {
@@ -47,12 +52,14 @@ impl Predictor {
         address: String,
         fallback: Arc<dyn Dialer>,
         metrics: Metrics,
+        env: Env,
     ) -> Self {
         Self {
             informers,
             address,
             fallback,
             metrics,
+            env,
         }
     }
 }
@@ -62,29 +69,29 @@ impl Dialer for Predictor {
         if proto != "tcp" || !address.eq_ignore_ascii_case(&self.address) {
             return self.fallback.dial(proto, address);
         }
-        let (informers, metrics) = (Arc::clone(&self.informers), self.metrics.clone());
+        let predictor = self.clone();
         Box::pin(async move {
             let (client_io, server_io) = tokio::io::duplex(PIPE_BUFFER);
             // It ends when the tunnel's side of the pipe is dropped.
-            tokio::spawn(serve(informers, metrics, TokioIo::new(server_io)));
+            tokio::spawn(serve(predictor, TokioIo::new(server_io)));
             Ok(Box::new(client_io) as BoxIo)
         })
     }
 }
 
-async fn serve(informers: Arc<Informers>, metrics: Metrics, io: TokioIo<tokio::io::DuplexStream>) {
+async fn serve(predictor: Predictor, io: TokioIo<tokio::io::DuplexStream>) {
     let service = service_fn(|request: Request<Incoming>| {
-        let (informers, metrics) = (Arc::clone(&informers), metrics.clone());
+        let predictor = predictor.clone();
         async move {
             let (started, is_prediction) = (Instant::now(), request.uri().path() == predict::PATH);
-            let response = handle(&informers, &metrics, request).await;
+            let response = handle(&predictor, request).await;
             if is_prediction {
                 let result = if response.status() == StatusCode::OK {
                     PredictResult::Success
                 } else {
                     PredictResult::Error
                 };
-                metrics.observe_request(result, started.elapsed());
+                predictor.metrics.observe_request(result, started.elapsed());
             }
             Ok::<_, Infallible>(response)
         }
@@ -98,8 +105,12 @@ async fn serve(informers: Arc<Informers>, metrics: Metrics, io: TokioIo<tokio::i
 }
 
 async fn handle(
-    informers: &Informers,
-    metrics: &Metrics,
+    Predictor {
+        informers,
+        metrics,
+        env,
+        ..
+    }: &Predictor,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     match (request.method(), request.uri().path()) {
@@ -132,16 +143,85 @@ async fn handle(
             "cannot watch the cluster's nodes or pods",
         );
     }
+    let listed = match Listed::read(&informers.member, &requirements).await {
+        Ok(listed) => listed,
+        Err(error) => {
+            let problem = format!("cannot read the workload's namespace: {}", runtime::Chain(&error));
+            return text(StatusCode::SERVICE_UNAVAILABLE, problem);
+        }
+    };
+    let namespace = Namespace {
+        own_pods: &listed.own_pods,
+        quotas: &listed.quotas,
+        limit_ranges: &listed.limit_ranges,
+    };
     let (nodes, pods) = (nodes.list(), pods.list());
     let started = Instant::now();
-    let replicas = requirements.capacity(nodes.iter().map(Arc::as_ref), pods.iter().map(Arc::as_ref));
+    let mut estimate = requirements.estimate(
+        nodes.iter().map(Arc::as_ref),
+        pods.iter().map(Arc::as_ref),
+        &namespace,
+        env.now(),
+    );
     metrics.observe_algorithm(started.elapsed());
-    let mut response = text(StatusCode::OK, predict::response_body(replicas).to_string());
+    if listed.is_forbidden {
+        let note = "quotas are not counted, because the agent may not list ResourceQuotas and LimitRanges: run `tombolo join` again";
+        estimate.note = Some(note.to_owned());
+    }
+    let mut response = text(StatusCode::OK, predict::response_body(&estimate).to_string());
     response.headers_mut().insert(
         header::CONTENT_TYPE,
         header::HeaderValue::from_static("application/json"),
     );
     response
+}
+
+/// The objects of a workload's namespace that an estimate reads.
+#[derive(Default)]
+struct Listed {
+    own_pods: Vec<Value>,
+    quotas: Vec<Value>,
+    limit_ranges: Vec<Value>,
+    /// Whether the quotas are unknown, because the agent has the RBAC permissions of an earlier release.
+    is_forbidden: bool,
+}
+
+impl Listed {
+    async fn read(member: &Client, requirements: &Requirements) -> Result<Self, k8s_client::Error> {
+        let mut listed = Self::default();
+        let Some(namespace) = requirements
+            .namespace()
+            .filter(|it| machinery::names::is_dns1123_label(it).is_ok())
+        else {
+            return Ok(listed);
+        };
+        let list = |resource: machinery::ApiResource, selector: String| async move {
+            let listed = member
+                .list_all(&resource, Some(namespace), &ListOptions::labels(selector))
+                .await?;
+            Ok::<_, k8s_client::Error>(listed.items)
+        };
+        let mut pods = BTreeMap::new();
+        for selector in requirements.workload.selectors() {
+            let selected = list(PODS, selector).await?.into_iter();
+            pods.extend(selected.map(|it| (machinery::meta::name(&it).to_owned(), it)));
+        }
+        listed.own_pods = pods.into_values().collect();
+        let quotas = async {
+            let quotas = list(RESOURCE_QUOTAS, String::new()).await?;
+            let ranges = if quotas.is_empty() {
+                Vec::new()
+            } else {
+                list(LIMIT_RANGES, String::new()).await?
+            };
+            Ok::<_, k8s_client::Error>((quotas, ranges))
+        };
+        match quotas.await {
+            Err(error) if error.is_forbidden() => listed.is_forbidden = true,
+            result => (listed.quotas, listed.limit_ranges) = result?,
+        }
+        Ok(listed)
+    }
 }
 
 fn parse(body: &[u8]) -> Result<Requirements, String> {
@@ -164,7 +244,6 @@ mod tests {
 
     use super::*;
     use fleet_api::kubernetes;
-    use k8s_client::Client;
 
     struct DenyAll;
 
@@ -191,6 +270,8 @@ mod tests {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [
             {"name": "c", "image": "i", "resources": {"requests": {"cpu": "2"}}}]}});
         plane.create(&kubernetes::PODS, Some("foo"), &pod).await;
+        let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "5"}}});
+        plane.create(&RESOURCE_QUOTAS, Some("foo"), &quota).await;
         plane.client
     }
 
@@ -212,7 +293,13 @@ mod tests {
         let informers = Arc::new(Informers::new(member().await, true));
         let metrics = Metrics::default();
         let address = "localhost:8080".to_owned();
-        let predictor = Predictor::new(informers, address, Arc::new(DenyAll), metrics.clone());
+        let predictor = Predictor::new(
+            informers,
+            address,
+            Arc::new(DenyAll),
+            metrics.clone(),
+            testplane::paused_env(),
+        );
         let request = json!({"nodeSelector": {}, "tolerations": [], "affinity": {},
             "resources": {"requests": {"cpu": "1500m"}}});
         let response = send(&predictor, "POST /replicas/predict", &request.to_string()).await;
@@ -220,6 +307,14 @@ mod tests {
             response,
             ("200".to_owned(), r#"{"replicas":{"default":14}}"#.to_owned()),
             "the sum of 4 and 10"
+        );
+        let mut request = request;
+        request["namespace"] = json!("foo");
+        let response = send(&predictor, "POST /replicas/predict", &request.to_string()).await;
+        let estimate = predict::parse_response(200, response.1.as_bytes()).unwrap();
+        assert_eq!(
+            (estimate.replicas, estimate.note.as_deref()),
+            (3, Some("limited by requests.cpu of ResourceQuota foo/q"))
         );
         let long = "x".repeat(MAX_REQUEST_BYTES + 1);
         for (head, body, status) in [
@@ -237,7 +332,7 @@ mod tests {
             assert_eq!(send(&predictor, head, body).await.0, status, "{head}");
         }
         let rendered = metrics.render();
-        for (result, count) in [("success", 1), ("error", 4)] {
+        for (result, count) in [("success", 2), ("error", 4)] {
             let line = format!(
                 "clusternet_predictor_predictor_attempts_total{{result=\"{result}\",profile=\"default\"}} {count}\n"
             );

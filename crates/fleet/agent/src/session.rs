@@ -152,7 +152,13 @@ impl Session {
             &env,
         );
         let dialer: Arc<dyn Dialer> = match built_in {
-            Some(address) => Arc::new(Predictor::new(informers, address, dialer, config.metrics.clone())),
+            Some(address) => Arc::new(Predictor::new(
+                informers,
+                address,
+                dialer,
+                config.metrics.clone(),
+                env.clone(),
+            )),
             None => dialer,
         };
         let tunnel = async {

@@ -1,11 +1,14 @@
 //! Labels, cordons and uncordons a member cluster, which decides where applications are placed.
 
+use fleet_api::apps::Subscription;
 use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster, is_cordoned};
 use fleet_api::reasons::TAINT_CORDONED;
 use fleet_client::Hub;
 use fleet_client::resolve::ObjectRef;
 use k8s_client::Patch;
 use machinery::meta;
+use placement::explain::examples;
+use placement::preview::Preview;
 use serde_json::{Value, json};
 
 use crate::data_loss::DataLoss;
@@ -34,15 +37,29 @@ pub async fn set_scheduling(hub: &Hub, cluster: &Value, desired: Scheduling) -> 
     )))
 }
 
+fn taints(cluster: &Value, desired: Scheduling) -> Vec<Value> {
+    let mut taints = ManagedCluster::view(cluster).spec().taints().as_slice().to_vec();
+    taints.retain(|taint| taint["key"] != TAINT_CORDONED);
+    taints.extend(
+        (desired == Scheduling::Cordoned).then(|| json!({"key": TAINT_CORDONED, "effect": "NoSchedule"})),
+    );
+    taints
+}
+
+/// Returns a ManagedCluster as it is once it is cordoned or uncordoned.
+pub fn with_scheduling(cluster: &Value, desired: Scheduling) -> Value {
+    let mut after = cluster.clone();
+    after["spec"]["taints"] = taints(cluster, desired).into();
+    after
+}
+
 /// Returns whether it changed anything.
 async fn set_taint(hub: &Hub, mut cluster: Value, desired: Scheduling) -> Result<bool, k8s_client::Error> {
     let (mut attempts, should_cordon) = (1, desired == Scheduling::Cordoned);
     while is_cordoned(&cluster) != should_cordon {
-        let mut taints: Vec<Value> = ManagedCluster::view(&cluster).spec().taints().as_slice().to_vec();
-        taints.retain(|taint| taint["key"] != TAINT_CORDONED);
-        taints.extend(should_cordon.then(|| json!({"key": TAINT_CORDONED, "effect": "NoSchedule"})));
         let version = meta::resource_version(&cluster);
-        let body = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
+        let body =
+            json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints(&cluster, desired)}});
         match patch(hub, &cluster, &body).await {
             Err(error) if error.is_conflict() && attempts < MAX_ATTEMPTS => attempts += 1,
             outcome => return outcome.map(|_| true),
@@ -66,15 +83,14 @@ async fn patch(hub: &Hub, cluster: &Value, body: &Value) -> Result<Value, k8s_cl
         .await
 }
 
-/// Asks the observer if new labels of these ManagedClusters would delete data in them.
+/// Asks the observer if an edit of these ManagedClusters would make the scheduler delete data in any cluster.
 ///
 /// # Errors
 /// Returns an [`Error`] if the hub cannot be read or the observer declines.
-pub async fn confirm_labels(
+pub async fn confirm_edit(
     hub: &Hub,
     clusters: &[&Value],
-    changes: &MetadataChanges,
-    existing: ExistingValues,
+    edited: impl Fn(&Value) -> Value,
     observer: &mut dyn Observer,
 ) -> Result<(), Error> {
     if !observer.asks() {
@@ -83,9 +99,45 @@ pub async fn confirm_labels(
     let subscriptions = applied::subscriptions(hub, None).await?;
     let mut data_loss = DataLoss::new(&subscriptions);
     for live in clusters {
-        data_loss.write(Some(live), &changes.relabeled(live, existing));
+        data_loss.write(Some(live), &edited(live));
     }
     data_loss.confirm(hub, observer).await
+}
+
+/// Describes the Subscriptions that the scheduler binds to another cluster, or to none, once a ManagedCluster is deleted.
+///
+/// # Errors
+/// Returns an [`Error`] if the hub cannot be read.
+pub async fn replacements(hub: &Hub, removed: &Value) -> Result<Vec<String>, Error> {
+    let (subscriptions, key) = (
+        applied::subscriptions(hub, None).await?,
+        meta::namespaced_name(removed),
+    );
+    let tenancy = fleet_client::teams::tenancy(&hub.client).await?;
+    let clusters = fleet_client::clusters::list(hub, "").await?;
+    let scheduler = Preview::new(
+        &subscriptions,
+        clusters.iter().filter(|it| meta::namespaced_name(it) != key),
+        &tenancy,
+    );
+    let describe = |subscription: &Value| {
+        let before = Subscription::view(subscription).status().binding_clusters();
+        let after = before.contains(&key).then(|| scheduler.bound(subscription))?;
+        let new = after
+            .iter()
+            .filter(|it| !before.contains(it))
+            .filter_map(|it| it.rsplit('/').next());
+        let outcome = match Vec::from_iter(new.map(str::to_owned)) {
+            _ if after.is_empty() => "has no other cluster".to_owned(),
+            new if new.is_empty() => return None,
+            new => format!("starts in {} instead, without its data", examples(&new)),
+        };
+        Some(format!(
+            "Subscription {} {outcome}",
+            meta::namespaced_name(subscription)
+        ))
+    };
+    Ok(subscriptions.iter().filter_map(describe).collect())
 }
 
 /// Sets and removes labels of a ManagedCluster.

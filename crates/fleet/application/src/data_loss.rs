@@ -1,13 +1,13 @@
 //! Finds the data that an edit of Subscriptions would delete in member clusters, for the [prompt](crate::Observer::confirm).
 //!
-//! The estimate uses only the hub's objects. The deployer decides, and may keep more, such as an object that existed
+//! The estimate runs the scheduler's decision on the hub's objects. The deployer decides, and may keep more, such as an object that existed
 //! before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleet_api::annotations::KEEP;
 use fleet_api::apps::{HelmChart, Subscription};
-use fleet_api::clusters::{self, MANAGED_CLUSTERS};
+use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::data::needs_confirmation;
 use fleet_api::feed::Feed;
 use fleet_api::resolver::{Resolver, Slot};
@@ -16,7 +16,7 @@ use fleet_api::teams::Tenancy;
 use k8s_client::ListOptions;
 use machinery::meta;
 use machinery::meta::namespaced_name;
-use machinery::selector::LabelSelector;
+use placement::preview::Preview;
 use serde_json::Value;
 
 use crate::Error;
@@ -36,8 +36,10 @@ pub struct DataLoss<'a> {
     pub after: Vec<Value>,
     /// The contents whose objects are deleted, whichever Subscription reads them.
     removed: Vec<(Slot, Feed)>,
-    /// The ManagedClusters whose labels change, with the new labels.
-    relabeled: Vec<Value>,
+    /// The ManagedClusters that are edited, as they will be.
+    edited: Vec<Value>,
+    /// The ManagedClusters that are deleted, as `NAMESPACE/NAME`.
+    deleted: BTreeSet<String>,
     tenancy: Tenancy,
 }
 
@@ -47,7 +49,8 @@ impl<'a> DataLoss<'a> {
             before,
             after: before.to_vec(),
             removed: Vec::new(),
-            relabeled: Vec::new(),
+            edited: Vec::new(),
+            deleted: BTreeSet::new(),
             tenancy: Tenancy::default(),
         }
     }
@@ -67,9 +70,11 @@ impl<'a> DataLoss<'a> {
         {
             self.removed.push((Slot::of_shown(object), feed));
         } else if feed.kind == MANAGED_CLUSTERS.kind
-            && live.is_some_and(|it| meta::labels(it) != meta::labels(object))
+            && let Some(live) = live.filter(|it| *it != object)
         {
-            self.relabeled.push(object.clone());
+            let mut edited = object.clone();
+            edited["status"] = live["status"].clone();
+            self.edited.push(edited);
         }
     }
 
@@ -79,48 +84,37 @@ impl<'a> DataLoss<'a> {
         if applied::is_subscription(&feed) || meta::has_finalizer(object, fleet_api::sources::MANAGED) {
             self.after.retain(|it| namespaced_name(it) != key || is_kept(it));
         } else if feed.kind == MANAGED_CLUSTERS.kind {
-            let bound = self.after.iter_mut();
-            for bound in bound.filter_map(|it| it["status"]["bindingClusters"].as_array_mut()) {
-                bound.retain(|it| *it != key);
-            }
+            self.deleted.insert(key);
         } else if needs_confirmation(&feed) {
             // Without the feature gate `FeedInUseProtection`, a deleted template is removed from the feeds.
             self.removed.push((Slot::Shared, feed));
         }
     }
 
-    /// Returns the clusters that a Subscription will be bound to. It keeps its clusters if its selectors will match
-    /// none.
-    fn clusters_after(&self, subscription: &Value, clusters: &[Value]) -> BTreeSet<String> {
-        let subscribers = Subscription::view(subscription).spec().subscribers();
-        let selectors: Vec<LabelSelector> = subscribers
-            .iter()
-            .filter_map(|it| LabelSelector::from_value(it.cluster_affinity()).ok())
-            .collect();
-        let is_selected = |it: &&Value| {
-            !self.is_outside_team(subscription, it)
-                && selectors
-                    .iter()
-                    .any(|selector| selector.matches(|key| clusters::label(it, key)))
+    /// Returns the clusters that a Subscription will be bound to. `scheduler` is `None` if the clusters are unknown, and
+    /// a Subscription that selects in another way is then assumed to lose all.
+    fn clusters_after(&self, subscription: &Value, scheduler: Option<&Preview<'_>>) -> BTreeSet<String> {
+        let before = self.before.iter().find(|it| is_same_object(it, subscription));
+        let placing = |it: &Value| {
+            let mut spec = it["spec"].clone();
+            spec["feeds"].take();
+            spec
         };
-        let is_same = |it: &Value| {
-            namespaced_name(it) == namespaced_name(subscription)
-                && Subscription::view(it).spec().subscribers() == subscribers
+        let mut after = subscription.clone();
+        after["status"] = before.map(|it| it["status"].clone()).unwrap_or_default();
+        let subscribers = |it| Subscription::view(it).spec().subscribers();
+        let is_unaffected = self.edited.is_empty()
+            && self.deleted.is_empty()
+            && before.is_some_and(|it| placing(it) == placing(subscription));
+        let mut bound = match scheduler.filter(|_| !is_unaffected) {
+            Some(scheduler) => scheduler.bound(&after),
+            None if before.is_some_and(|it| subscribers(it) == subscribers(subscription)) => {
+                bound(&after).collect()
+            }
+            None => BTreeSet::new(),
         };
-        let is_unchanged = self.before.iter().any(is_same);
-        let mut selected: BTreeSet<String> = if is_unchanged {
-            bound(subscription).collect()
-        } else {
-            clusters.iter().filter(is_selected).map(namespaced_name).collect()
-        };
-        for cluster in &self.relabeled {
-            selected.remove(&namespaced_name(cluster));
-        }
-        selected.extend(self.relabeled.iter().filter(is_selected).map(namespaced_name));
-        if selected.is_empty() && (is_unchanged || !clusters.is_empty()) {
-            selected.extend(bound(subscription).filter(|it| !self.leaves_team(subscription, it)));
-        }
-        selected
+        bound.retain(|it| !self.deleted.contains(it) && !self.leaves_team(subscription, it));
+        bound
     }
 
     fn is_outside_team(&self, subscription: &Value, cluster: &Value) -> bool {
@@ -130,8 +124,8 @@ impl<'a> DataLoss<'a> {
 
     /// Returns whether new labels take a cluster out of a Subscription's Team. It then keeps only claims and namespaces.
     fn leaves_team(&self, subscription: &Value, cluster: &str) -> bool {
-        let mut relabeled = self.relabeled.iter();
-        relabeled.any(|it| namespaced_name(it) == cluster && self.is_outside_team(subscription, it))
+        let mut edited = self.edited.iter();
+        edited.any(|it| namespaced_name(it) == cluster && self.is_outside_team(subscription, it))
     }
 
     /// Whether a Subscription loses the objects of a feed that it keeps.
@@ -145,9 +139,18 @@ impl<'a> DataLoss<'a> {
     fn lost(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
         let data =
             |it: &Value| Vec::from_iter(Feed::all_from_spec(it).into_iter().filter(needs_confirmation));
-        let after: Vec<_> = (self.after.iter())
-            .map(|it| (data(it), self.clusters_after(it, clusters), it))
-            .collect();
+        let remaining = clusters
+            .iter()
+            .chain(&self.edited)
+            .filter(|it| !self.deleted.contains(&namespaced_name(it)));
+        let scheduler = (!clusters.is_empty()).then(|| Preview::new(self.before, remaining, &self.tenancy));
+        let after = self
+            .after
+            .iter()
+            .map(|it| (data(it), it))
+            .filter(|it| !it.0.is_empty());
+        let after =
+            Vec::from_iter(after.map(|(data, it)| (data, self.clusters_after(it, scheduler.as_ref()), it)));
         let mut lost: BTreeMap<Feed, BTreeSet<String>> = BTreeMap::new();
         for subscription in self.before {
             for feed in data(subscription) {
@@ -262,6 +265,10 @@ pub fn is_kept(object: &Value) -> bool {
         || !fleet_api::is_own_group(&meta::gvk(object).group) && fleet_api::data::has_prune_guard(object)
 }
 
+fn is_same_object(a: &Value, b: &Value) -> bool {
+    meta::name(a) == meta::name(b) && meta::namespace(a) == meta::namespace(b)
+}
+
 fn bound(subscription: &Value) -> impl Iterator<Item = String> {
     Subscription::view(subscription)
         .status()
@@ -367,6 +374,66 @@ mod tests {
     }
 
     #[test]
+    fn follows_the_schedulers_decision() {
+        let cluster = |name: &str, edit: &Value| {
+            let mut it = object("ManagedCluster", name, json!({}));
+            it["metadata"]["labels"] = json!({"zone": "x", "price": "1"});
+            machinery::patch::merge_patch(&mut it, edit);
+            it
+        };
+        let label = |key: &str, value: &str| json!({"metadata": {"labels": {key: value}}});
+        let taint = |key: &str| json!({"spec": {"taints": [{"key": key, "effect": "NoSchedule"}]}});
+        let (same, away, cordon) = (
+            json!({}),
+            label("zone", "y"),
+            taint(fleet_api::reasons::TAINT_CORDONED),
+        );
+        let mut app = subscription("app", "StatefulSet", json!({"zone": "x"}), "b");
+        app["spec"]["schedulerName"] = json!("default");
+        app["spec"]["schedulingBySubGroup"] = json!(true);
+        app["spec"]["subscribers"][0]["subGroupStrategy"] = json!({"minClusters": 1});
+        app["status"]["schedulerRules"] =
+            json!([{"name": "cheap", "filter": "cluster.metadata.labels.price == '1'"}]);
+        for (row, [a, b], (name, edit), is_lost) in [
+            (
+                "another cluster enters the group",
+                [&away, &same],
+                ("a", &same),
+                false,
+            ),
+            ("the bound one leaves", [&same, &same], ("b", &away), true),
+            (
+                "it leaves, and the other is cordoned",
+                [&cordon, &same],
+                ("b", &away),
+                false,
+            ),
+            (
+                "the other is then uncordoned",
+                [&cordon, &away],
+                ("a", &same),
+                true,
+            ),
+            ("it is cordoned", [&same, &same], ("b", &cordon), false),
+            ("it is tainted", [&same, &same], ("b", &taint("mine")), true),
+            (
+                "it fails a rule",
+                [&same, &same],
+                ("b", &label("price", "9")),
+                true,
+            ),
+        ] {
+            let clusters = [cluster("a", a), cluster("b", b)];
+            let mut losses = DataLoss::new(std::slice::from_ref(&app));
+            losses.write(
+                clusters.iter().find(|it| meta::name(it) == name),
+                &cluster(name, edit),
+            );
+            assert_eq!(!losses.lost(&clusters).is_empty(), is_lost, "{row}");
+        }
+    }
+
+    #[test]
     fn a_cluster_that_leaves_a_team_loses_its_applications_but_no_claim() {
         let spec = json!({"namespaces": ["a"], "clusterSelector": {"matchLabels": {"team": "a"}}});
         let team = json!({"metadata": {"name": "a"}, "spec": spec});
@@ -378,7 +445,7 @@ mod tests {
         })];
         let losses = DataLoss {
             tenancy: Tenancy::new(&[team.into()], &[namespace.into()]),
-            relabeled: vec![json!({"metadata": {"namespace": "ns", "name": "c"}})],
+            edited: vec![json!({"metadata": {"namespace": "ns", "name": "c"}})],
             ..DataLoss::new(&before)
         };
         assert_eq!(

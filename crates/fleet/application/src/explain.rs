@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use distribution::rollout;
-use fleet_api::apps::{BASES, FEED_INVENTORIES};
+use fleet_api::apps::{BASES, FEED_INVENTORIES, SUBSCRIPTIONS};
 use fleet_api::base_state::BaseState;
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
@@ -18,9 +18,10 @@ use jiff::Timestamp;
 
 use machinery::meta;
 use placement::explain::{ClusterExplanation, examples, explain as rows};
+use placement::reservations::{Reservations, Reserved};
 use placement::{
-    Cluster, ClusterKey, Config, Decision, FailOver, Fleet, Inventory, Snapshot, Strategy, Subscription,
-    UNDIVIDED_MESSAGE, decide, place,
+    Cluster, ClusterKey, Config, Decision, FailOver, Fleet, Inventory, KeyInterner, Snapshot, Strategy,
+    Subscription, UNDIVIDED_MESSAGE, Verdict, place, predict,
 };
 use serde_json::Value;
 
@@ -86,7 +87,9 @@ impl Explanation {
         let rollout_states = rollout_states(lister, object, &members).await?;
 
         let tenancy = fleet_client::teams::tenancy(lister).await?;
-        let subscription = Subscription::from_value(object)
+        let config = &config.clone().with_recorded_rules([object]);
+        let subscription = config
+            .subscription(object, &mut KeyInterner::default())
             .and_then(|it| it.confine(&tenancy))
             .map_err(|error| ExplainError::InvalidSubscription {
                 name: name.to_owned(),
@@ -99,7 +102,7 @@ impl Explanation {
                     name: name.to_owned(),
                     scheduler_name: subscription.scheduler_name.clone(),
                 })?;
-        let clusters: Fleet = members.iter().filter_map(|it| Cluster::from_value(it)).collect();
+        let clusters: Fleet = members.iter().filter_map(|it| config.cluster(it)).collect();
         let inventory = inventory.as_ref().map(Inventory::from_value);
         let mut snapshot = Snapshot {
             inventory: inventory.as_ref(),
@@ -108,21 +111,24 @@ impl Explanation {
             fail_over: fail_over(object),
             ..Snapshot::new(&subscription, &clusters, profile)
         };
-        let predictions = match (decide(&snapshot).decision, &inventory) {
-            (Decision::Predict(candidates), Some(inventory)) => {
-                let candidates: Vec<Arc<Cluster>> = candidates
-                    .iter()
-                    .filter_map(|key| clusters.get_shared(key))
-                    .collect();
-                scheduler::predict(&hub.client, &profile.predictor, inventory, &candidates).await
-            }
-            _ => BTreeMap::new(),
-        };
-        snapshot.predictions = &predictions;
+        let (mut predictions, mut reserved) = (BTreeMap::new(), Reserved::new());
+        if let Some(inventory) = inventory
+            .as_ref()
+            .filter(|_| subscription.strategy == Strategy::DynamicDividing)
+        {
+            let (requests, asked) = (
+                predict::requests(&subscription, inventory),
+                worth_predicting(&snapshot),
+            );
+            reserved = reservations(lister, &clusters, now).await?;
+            predictions = scheduler::predict(&hub.client, &profile.predictor, &requests, &asked).await;
+        }
+        (snapshot.predictions, snapshot.reserved) = (&predictions, &reserved);
         let placement = place(&snapshot);
         let rows = rows(&snapshot, &placement);
         let conclusion = [conclusion(object, &placement.decision)]
             .into_iter()
+            .chain(placement.obstacles.iter().map(|it| format!("Note: {it}.")))
             .chain(content_problems(object))
             .collect::<Vec<_>>()
             .join("\n");
@@ -154,6 +160,55 @@ impl Explanation {
     pub fn waiting(&self, namespace: &str) -> Option<&str> {
         self.rollout_states.get(namespace)?.waiting.as_deref()
     }
+}
+
+/// Returns the clusters that a decision asks for their capacity or, if it needs none, those that it has chosen.
+fn worth_predicting(snapshot: &Snapshot<'_>) -> Vec<Arc<Cluster>> {
+    let placement = place(snapshot);
+    let keys = if let Decision::Predict(keys) = placement.decision {
+        keys
+    } else {
+        let is_chosen = |it: &Verdict| {
+            matches!(
+                it,
+                Verdict::Feasible {
+                    chosen: true,
+                    kept_despite: None,
+                    ..
+                }
+            )
+        };
+        placement
+            .verdicts
+            .iter()
+            .filter(|it| is_chosen(it.1))
+            .map(|it| it.0)
+            .collect()
+    };
+    keys.into_iter()
+        .filter_map(|key| snapshot.clusters.get_shared(key))
+        .collect()
+}
+
+/// Returns the reservations of all Subscriptions, or none if the user may not list those.
+async fn reservations(lister: &dyn Lister, clusters: &Fleet, now: Timestamp) -> Result<Reserved, Error> {
+    let mut lists = Vec::new();
+    for resource in [&SUBSCRIPTIONS, &FEED_INVENTORIES] {
+        match lister.objects(resource, None, "").await {
+            Err(error) if error.is_forbidden() => return Ok(Reserved::new()),
+            listed => lists.push(listed.map_err(Error::hub("cannot list the other applications"))?),
+        }
+    }
+    let inventories = BTreeMap::from_iter(lists[1].iter().map(|it| (meta::namespaced_name(it), it)));
+    let mut reservations = Reservations::default();
+    for object in lists[0].iter().filter(|it| !meta::is_deleting(it)) {
+        if let Some(inventory) = inventories.get(&meta::namespaced_name(object))
+            && let Ok(subscription) = Subscription::from_value(object)
+        {
+            reservations.observe((&subscription, &Inventory::from_value(inventory)), clusters, now);
+        }
+    }
+    Ok(reservations.since(reservations.version(), now))
 }
 
 /// Returns whether the scheduler moves replicas away from clusters that are not ready, according to its condition.

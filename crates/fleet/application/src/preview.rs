@@ -1,4 +1,4 @@
-//! Predicts what a rollback, a Rollout's version or a cluster's new labels would change, without writing.
+//! Predicts what a rollback, a Rollout's version or an edit of a cluster would change, without writing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -119,14 +119,14 @@ impl Preview {
         Ok(preview)
     }
 
-    /// Predicts the effect of replacing a ManagedCluster's labels.
+    /// Predicts the effect of editing a ManagedCluster.
     ///
     /// # Errors
     /// Returns an [`Error`] if the hub cannot be read.
-    pub async fn of_labels(hub: &Hub, cluster: &Value, relabeled: &Value) -> Result<Self, Error> {
+    pub async fn of_cluster(hub: &Hub, cluster: &Value, edited: &Value) -> Result<Self, Error> {
         let all = applied::subscriptions(hub, None).await?;
         let mut data_loss = DataLoss::new(&all);
-        data_loss.write(Some(cluster), relabeled);
+        data_loss.write(Some(cluster), edited);
         Ok(Self {
             changes: Vec::new(),
             losses: data_loss.lines(hub).await?,

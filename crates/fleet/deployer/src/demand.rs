@@ -291,6 +291,7 @@ impl Snapshot {
                     selective: parsed.as_ref().is_some_and(|it| {
                         it.strategy != Strategy::Replication
                             || it.by_sub_group
+                            || !it.bound.rules.is_null()
                             || !matches!(it.scheduler_name.as_str(), "" | "default")
                     }),
                     keep: meta::annotation(object, KEEP) == Some("true"),

@@ -63,6 +63,11 @@ pub const FENCED: &str = "clusters.tombolo.io/fenced";
 /// On a template: `true` means that its replicas must not run in two clusters at once, which always holds for a
 /// StatefulSet. On a FeedInventory: the comma-separated keys of such feeds.
 pub const STATEFUL: &str = "apps.tombolo.io/stateful";
+/// On the FeedInventory of a Subscription that divides by capacity: a JSON object with the `labels` and the
+/// `priorityClassName` of each feed's pods, by feed key. Clusternet's CRD has no fields for them.
+pub const PODS: &str = "apps.tombolo.io/pods";
+/// On a Subscription that divides by capacity: `true` moves replicas that stay unschedulable to another cluster.
+pub const RESCHEDULE: &str = "apps.tombolo.io/reschedule";
 /// On a template: `false` applies the object with a client-side three-way patch instead of server-side apply with the
 /// field manager [`FIELD_MANAGER`](crate::names::FIELD_MANAGER).
 pub const SERVER_SIDE: &str = "apps.tombolo.io/server-side-apply";

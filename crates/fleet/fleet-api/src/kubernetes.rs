@@ -24,6 +24,8 @@ resources! {
     ENDPOINTS = namespaced("", "v1", "endpoints", "Endpoints");
     EVENTS = namespaced("", "v1", "events", "Event");
     PERSISTENT_VOLUME_CLAIMS = namespaced("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim");
+    RESOURCE_QUOTAS = namespaced("", "v1", "resourcequotas", "ResourceQuota");
+    LIMIT_RANGES = namespaced("", "v1", "limitranges", "LimitRange");
     DEPLOYMENTS = namespaced("apps", "v1", "deployments", "Deployment");
     REPLICA_SETS = namespaced("apps", "v1", "replicasets", "ReplicaSet");
     STATEFUL_SETS = namespaced("apps", "v1", "statefulsets", "StatefulSet");

@@ -91,6 +91,12 @@ pub const FAIL_OVER: &str = "FailOver";
 pub const UNSCHEDULABLE: &str = "Unschedulable";
 /// Reason of [`SCHEDULED_CONDITION`] at `False`: the scheduler cannot make a decision.
 pub const UNDECIDED: &str = "Undecided";
+/// Reason of [`SCHEDULED_CONDITION`] at `False`: the replicas do not fit as the Subscription asks.
+pub const INSUFFICIENT_CAPACITY: &str = "InsufficientCapacity";
+/// Reason of [`SCHEDULED_CONDITION`] at `False`: replicas wait until a cluster reports others that were just placed.
+pub const CAPACITY_RESERVED: &str = "CapacityReserved";
+/// Reason of [`SCHEDULED_CONDITION`] at `True`: a rule of the scheduler cannot be evaluated for some cluster.
+pub const RULE_FAILED: &str = "RuleFailed";
 /// Reason of [`SCHEDULED_CONDITION`] at `False`: the spec is invalid.
 pub const INVALID_SPEC: &str = "InvalidSpec";
 /// Event (normal): replicas stay in place until enough are ready elsewhere. A Tombolo extension.

@@ -16,6 +16,8 @@ pub struct Binding<'a> {
     /// The replicas by feed key, in cluster order. The list is empty for an undivided feed.
     replicas: BTreeMap<String, Vec<u32>>,
     spec_hash: u64,
+    /// See [`Bound::weights_hash`].
+    weights_hash: Option<u64>,
 }
 
 impl<'a> Binding<'a> {
@@ -37,6 +39,7 @@ impl<'a> Binding<'a> {
                 .collect(),
             clusters: order.into_iter().map(|index| clusters[index]).collect(),
             spec_hash,
+            weights_hash: None,
         }
     }
 
@@ -46,7 +49,12 @@ impl<'a> Binding<'a> {
             clusters,
             replicas: BTreeMap::new(),
             spec_hash,
+            weights_hash: None,
         }
+    }
+
+    pub(crate) fn with_weights_hash(self, weights_hash: Option<u64>) -> Self {
+        Self { weights_hash, ..self }
     }
 
     /// Returns the clusters in stored order.
@@ -57,6 +65,25 @@ impl<'a> Binding<'a> {
     /// Returns the replicas by feed key, in cluster order.
     pub fn replicas(&self) -> &BTreeMap<String, Vec<u32>> {
         &self.replicas
+    }
+
+    /// Returns whether any cluster gets more replicas of a feed than it has.
+    pub fn adds_to(&self, bound: &Bound) -> bool {
+        self.replicas
+            .iter()
+            .filter(|it| !it.1.is_empty())
+            .any(|(feed, list)| {
+                let before = bound
+                    .clusters
+                    .iter()
+                    .map(|it| &**it)
+                    .zip(bound.replicas.get(feed).into_iter().flatten());
+                let before = BTreeMap::from_iter(before);
+                self.clusters
+                    .iter()
+                    .zip(list)
+                    .any(|(key, share)| i64::from(*share) > before.get(key).map_or(0, |it| **it))
+            })
     }
 
     /// Returns the merge patch that writes the binding to a status, or `None` if it is up to date.
@@ -86,6 +113,9 @@ impl<'a> Binding<'a> {
         });
         set("specHash", bound.spec_hash == Some(self.spec_hash), &|| {
             json!(self.spec_hash)
+        });
+        set("weightsHash", bound.weights_hash == self.weights_hash, &|| {
+            json!(self.weights_hash)
         });
         let replicas = self.replicas_patch(bound);
         if !replicas.is_empty() {

@@ -1,27 +1,35 @@
 //! The built-in predictor, which estimates how many more replicas fit on a cluster's nodes.
 //!
 //! It follows kube-scheduler for the constraints that depend on one pod only: node selector, required node affinity,
-//! taints (including cordons), requests and pod slots. Constraints between pods, such as topology spread and pod
-//! affinity, are ignored. Each node is counted once, and the nodes' capacities are summed.
+//! taints (including cordons), requests and pod slots. Of the constraints between pods it counts only required
+//! anti-affinity between the workload's own. The nodes' capacities are summed, and limited by the namespace's quotas.
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
+use machinery::json::text;
 use machinery::meta;
 use machinery::quantity::Quantity;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
+use crate::predict::Estimate;
+use crate::quota;
+use crate::reservations::Footprint;
 use crate::taints::{Taint, Toleration, tolerates};
+use crate::workload::Workload;
 
 /// The taint of a cordoned node.
 const CORDON: &str = "node.kubernetes.io/unschedulable";
 /// The resource that counts pod slots.
 const PODS: &str = "pods";
+/// In a [`pod_view`]'s status: the pod has no node, and kube-scheduler has not tried to find one yet.
+const IS_QUEUED: &str = "queued";
 /// The largest capacity that is reported.
 const MAX_REPLICAS: u32 = i32::MAX as u32;
 
 /// Resource amounts in their smallest unit: millicores, bytes or items.
-type Amounts = BTreeMap<String, i128>;
+pub(crate) type Amounts = BTreeMap<String, i128>;
 
 /// An invalid field in the requirements of a prediction request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -39,7 +47,18 @@ pub struct Requirements {
     /// The required node affinity terms, of which one must match. An empty list matches every node.
     affinity: Vec<LabelSelector>,
     tolerations: Vec<Toleration>,
-    requests: Amounts,
+    footprint: Footprint,
+    priority_class: String,
+    pub workload: Workload,
+}
+
+/// The objects in the workload's namespace that an estimate reads.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Namespace<'a> {
+    /// The pods that the [`Workload::selectors`] select.
+    pub own_pods: &'a [Value],
+    pub quotas: &'a [Value],
+    pub limit_ranges: &'a [Value],
 }
 
 impl Requirements {
@@ -80,8 +99,19 @@ impl Requirements {
             node_selector,
             affinity,
             tolerations: tolerations.map(Toleration::from_value).collect(),
-            requests,
+            footprint: Footprint {
+                namespace: text(&value["namespace"]).to_owned(),
+                requests,
+                limits: parse_amounts(&value["resources"]["limits"]),
+            },
+            priority_class: text(&value["priorityClassName"]).to_owned(),
+            workload: Workload::from_request(value),
         })
+    }
+
+    /// Returns the workload's namespace, if the scheduler has sent it.
+    pub fn namespace(&self) -> Option<&str> {
+        Some(self.footprint.namespace.as_str()).filter(|it| !it.is_empty())
     }
 
     /// Returns how many more replicas fit on the nodes, given the existing pods.
@@ -90,19 +120,57 @@ impl Requirements {
         nodes: impl IntoIterator<Item = &'a Value>,
         pods: impl IntoIterator<Item = &'a Value>,
     ) -> u32 {
-        let mut used: BTreeMap<&str, Used> = BTreeMap::new();
-        for pod in pods {
-            let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
-            if !node.is_empty() && !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
+        self.estimate(nodes, pods, &Namespace::default(), Timestamp::MIN)
+            .replicas
+    }
+
+    /// Returns how many more replicas fit on the nodes and into the namespace.
+    pub fn estimate<'a>(
+        &self,
+        nodes: impl IntoIterator<Item = &'a Value>,
+        pods: impl IntoIterator<Item = &'a Value>,
+        namespace: &Namespace<'_>,
+        now: Timestamp,
+    ) -> Estimate {
+        let (mut used, mut displaced) = (BTreeMap::<&str, Used>::new(), 0_u32);
+        for pod in pods.into_iter().filter(|it| !is_finished(it)) {
+            if let Some(node) = node_name(pod) {
                 used.entry(node).or_default().add(pod);
+            } else if pod["status"][IS_QUEUED] == true {
+                let queued = Footprint {
+                    requests: pod_requests(&pod["spec"]),
+                    ..Footprint::default()
+                };
+                displaced = displaced.saturating_add(self.footprint.displaced_by(&queued));
             }
         }
         let unused = Used::default();
-        let capacities = nodes
-            .into_iter()
-            .filter(|node| self.fits(node))
-            .map(|node| self.node_capacity(node, used.get(meta::name(node)).unwrap_or(&unused)));
-        sum(capacities)
+        let capacity = |node| {
+            if self.fits(node) {
+                self.node_capacity(node, used.get(meta::name(node)).unwrap_or(&unused))
+            } else {
+                0
+            }
+        };
+        let nodes = Vec::from_iter(nodes.into_iter().map(|node| (node, capacity(node))));
+        let (mut replicas, mut note) = (sum(nodes.iter().map(|it| it.1)), None);
+        let mut limit = |limit: Option<(u32, String)>| {
+            if let Some((limit, cause)) = limit.filter(|it| it.0 < replicas) {
+                (replicas, note) = (limit, Some(format!("limited by {cause}")));
+            }
+            replicas
+        };
+        // A quota counts pods from their creation, so only the nodes lose room to queued ones.
+        let certain =
+            limit(self.workload.anti_affinity_limit(&nodes, namespace.own_pods)).saturating_sub(displaced);
+        let replicas = limit(quota::limit(&self.footprint, &self.priority_class, namespace));
+        Estimate {
+            replicas,
+            pending: replicas.saturating_sub(certain),
+            is_extended: self.namespace().is_some(),
+            note,
+            pods: self.workload.count(namespace.own_pods, now),
+        }
     }
 
     /// Returns whether a replica may be scheduled to a node, ignoring its resources.
@@ -121,7 +189,12 @@ impl Requirements {
             units(name, &amount)
         };
         let mut capacity = allocatable(PODS) - i128::from(used.pods);
-        for (name, request) in self.requests.iter().filter(|(_, request)| **request > 0) {
+        for (name, request) in self
+            .footprint
+            .requests
+            .iter()
+            .filter(|(_, request)| **request > 0)
+        {
             let free = allocatable(name) - used.requests.get(name).copied().unwrap_or(0);
             capacity = capacity.min(free / request);
         }
@@ -131,8 +204,16 @@ impl Requirements {
     }
 }
 
+pub(crate) fn is_finished(pod: &Value) -> bool {
+    matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
+}
+
+pub(crate) fn node_name(pod: &Value) -> Option<&str> {
+    Some(text(&pod["spec"]["nodeName"])).filter(|it| !it.is_empty())
+}
+
 /// Sums the nodes' capacities, saturating at [`MAX_REPLICAS`].
-fn sum(capacities: impl Iterator<Item = u32>) -> u32 {
+pub(crate) fn sum(capacities: impl Iterator<Item = u32>) -> u32 {
     capacities.fold(0, u32::saturating_add).min(MAX_REPLICAS)
 }
 
@@ -192,8 +273,8 @@ fn pod_requests(spec: &Value) -> Amounts {
     all
 }
 
-/// Parses another pod's resource amounts, ignoring invalid ones.
-fn parse_amounts(amounts: &Value) -> Amounts {
+/// Parses resource amounts, ignoring invalid ones.
+pub(crate) fn parse_amounts(amounts: &Value) -> Amounts {
     let amounts = amounts.as_object().into_iter().flatten();
     amounts
         .filter_map(|(name, amount)| Some((name.clone(), units(name, &Quantity::from_json(amount).ok()?))))
@@ -204,7 +285,7 @@ fn parse_amounts(amounts: &Value) -> Amounts {
 const MAX_AMOUNT: i128 = 1 << 100;
 
 fn units(name: &str, amount: &Quantity) -> i128 {
-    let units = if name == "cpu" {
+    let units = if matches!(name, "cpu" | "requests.cpu" | "limits.cpu") {
         amount.milli()
     } else {
         amount.value()
@@ -234,13 +315,20 @@ pub fn pod_view(pod: &Value) -> Value {
         };
         containers.map(view).collect()
     };
+    let mut status = json!({"phase": pod["status"]["phase"]});
+    if node_name(pod).is_none()
+        && machinery::conditions::condition(pod, "PodScheduled").is_none()
+        && matches!(text(&pod["spec"]["schedulerName"]), "" | "default-scheduler")
+    {
+        status[IS_QUEUED] = json!(true);
+    }
     json!({
         "metadata": {"name": pod["metadata"]["name"], "namespace": pod["metadata"]["namespace"]},
         "spec": {
             "nodeName": pod["spec"]["nodeName"], "overhead": pod["spec"]["overhead"], "resources": pod["spec"]["resources"],
             "containers": containers("containers"), "initContainers": containers("initContainers"),
         },
-        "status": {"phase": pod["status"]["phase"]},
+        "status": status,
     })
 }
 

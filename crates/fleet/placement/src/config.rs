@@ -2,13 +2,17 @@
 //!
 //! The file chooses from a fixed list of plugins. It is merged with the defaults by Clusternet's rules: disabling `*`
 //! clears the defaults, disabling a name removes that plugin, and an enabled plugin replaces its default in place or is
-//! appended.
+//! appended. The plugin `CEL` is enabled by its arguments alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use serde_json::Value;
+
+use crate::KeyInterner;
+use crate::model::{Cluster, InvalidSubscription, Subscription};
+use crate::rules::{self, Rules};
 
 /// A scheduler plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -165,6 +169,7 @@ pub struct Profile {
     /// The `schedulerName` of the Subscriptions it handles.
     pub scheduler_name: String,
     pub predictor: PredictorArgs,
+    pub rules: Rules,
     plugins: BTreeMap<ExtensionPoint, Vec<EnabledPlugin>>,
 }
 
@@ -197,6 +202,7 @@ impl Profile {
         Self {
             scheduler_name: scheduler_name.into(),
             predictor: PredictorArgs::default(),
+            rules: Rules::default(),
             plugins,
         }
     }
@@ -247,6 +253,59 @@ impl Config {
         self.profiles.iter()
     }
 
+    /// Parses a ManagedCluster, with what the rules read of it.
+    pub fn cluster(&self, object: &Value) -> Option<Cluster> {
+        let mut cluster = Cluster::from_value(object)?;
+        if self.profiles().any(|it| !it.rules.is_empty()) {
+            cluster.variable = Some(rules::cluster_variable(object, &cluster.labels));
+        }
+        Some(cluster)
+    }
+
+    /// Parses a Subscription, with what its profile's rules read of it.
+    ///
+    /// # Errors
+    /// The first invalid field.
+    pub fn subscription(
+        &self,
+        object: &Value,
+        interner: &mut KeyInterner,
+    ) -> Result<Subscription, InvalidSubscription> {
+        let mut subscription = Subscription::from_value_interned(object, interner)?;
+        if self
+            .profile(&subscription.scheduler_name)
+            .is_some_and(|it| it.rules.reads_subscription())
+        {
+            subscription.variable = Some(rules::subscription_variable(object));
+        }
+        Ok(subscription)
+    }
+
+    /// Adds the rules that the scheduler has recorded in these Subscriptions to the profiles that have none, so that a
+    /// client without the scheduler's file decides as the scheduler does.
+    pub fn with_recorded_rules<'a>(mut self, subscriptions: impl IntoIterator<Item = &'a Value>) -> Self {
+        for subscription in subscriptions.into_iter().map(fleet_api::apps::Subscription::view) {
+            let (name, recorded) = (
+                subscription.spec().scheduler_name(),
+                subscription.status().scheduler_rules(),
+            );
+            let Some(name) = name.filter(|_| !recorded.is_empty()) else {
+                continue;
+            };
+            if self.profile(name).is_none() {
+                self.profiles.push(Profile::new(name));
+            }
+            for profile in self
+                .profiles
+                .iter_mut()
+                .filter(|it| it.scheduler_name == name && it.rules.is_empty())
+            {
+                profile.rules = Rules::parse(recorded.json(), "", &mut Vec::new());
+            }
+        }
+        self
+    }
+
     /// Validates the contents of a configuration file.
     ///
     /// # Errors
@@ -270,7 +329,7 @@ impl Config {
                 ));
             }
             let mut profile = profile(name, &value["plugins"], &path, &mut errors);
-            profile.predictor = plugin_config(&value["pluginConfig"], &path, &mut errors);
+            plugin_config(&mut profile, &value["pluginConfig"], &path, &mut errors);
             profiles.push(profile);
         }
         if profiles.is_empty() {
@@ -290,7 +349,7 @@ impl Config {
     }
 }
 
-fn config_error(field: impl Into<String>, problem: impl Into<String>) -> ConfigError {
+pub(crate) fn config_error(field: impl Into<String>, problem: impl Into<String>) -> ConfigError {
     ConfigError {
         field: field.into(),
         problem: problem.into(),
@@ -349,14 +408,22 @@ fn profile(name: &str, sets: &Value, path: &str, errors: &mut Vec<ConfigError>) 
     profile
 }
 
-/// Reads `pluginConfig`. Only the Predictor takes arguments; those of the others must be empty.
-fn plugin_config(items: &Value, path: &str, errors: &mut Vec<ConfigError>) -> PredictorArgs {
-    let mut predictor = PredictorArgs::default();
+/// Reads `pluginConfig`. Only Predictor and CEL take arguments; those of the others must be empty.
+fn plugin_config(profile: &mut Profile, items: &Value, path: &str, errors: &mut Vec<ConfigError>) {
     for (index, item) in items.as_array().into_iter().flatten().enumerate() {
         let path = format!("{path}.pluginConfig[{index}]");
         let name = item["name"].as_str().unwrap_or_default();
         match Plugin::ALL.into_iter().find(|plugin| plugin.name() == name) {
-            Some(Plugin::Predictor) => predictor = predictor_args(&item["args"], &path, errors),
+            Some(Plugin::Predictor) => profile.predictor = predictor_args(&item["args"], &path, errors),
+            None if name == rules::PLUGIN && !profile.rules.is_empty() => {
+                errors.push(config_error(
+                    format!("{path}.name"),
+                    "CEL is configured twice: put all rules in one list",
+                ));
+            }
+            None if name == rules::PLUGIN => {
+                profile.rules = Rules::parse(&item["args"]["rules"], &format!("{path}.args.rules"), errors);
+            }
             Some(
                 plugin @ (Plugin::TaintToleration
                 | Plugin::StaticAssigner
@@ -376,7 +443,6 @@ fn plugin_config(items: &Value, path: &str, errors: &mut Vec<ConfigError>) -> Pr
             )),
         }
     }
-    predictor
 }
 
 fn predictor_args(args: &Value, path: &str, errors: &mut Vec<ConfigError>) -> PredictorArgs {
@@ -433,9 +499,14 @@ fn merge(
         let path = format!("{path}.enabled[{index}]");
         let name = item["name"].as_str().unwrap_or_default();
         let Some(plugin) = Plugin::ALL.into_iter().find(|plugin| plugin.name() == name) else {
+            let hint = if name == rules::PLUGIN {
+                ": its rules in pluginConfig enable it"
+            } else {
+                ""
+            };
             errors.push(config_error(
                 format!("{path}.name"),
-                format!("unknown plugin \"{name}\""),
+                format!("unknown plugin \"{name}\"{hint}"),
             ));
             continue;
         };

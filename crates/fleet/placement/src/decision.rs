@@ -12,6 +12,8 @@ use crate::fleet::Fleet;
 use crate::model::{ClusterKey, Inventory, Subscription};
 use crate::outage::{FailOver, Report};
 use crate::predict::Prediction;
+use crate::reservations::Reserved;
+use crate::rules::{self, RuleCache};
 use crate::taints::Taint;
 
 /// The inputs of one scheduling decision.
@@ -29,6 +31,10 @@ pub struct Snapshot<'a> {
     pub start: usize,
     /// The capacity predictions that a previous decision requested.
     pub predictions: &'a BTreeMap<ClusterKey, Prediction>,
+    /// What earlier decisions have placed, and the predictions may not count.
+    pub reserved: &'a Reserved,
+    /// The earlier answers of the profile's rules.
+    pub rule_cache: Option<&'a RuleCache>,
     /// How many predictions may fail.
     pub tolerance: Tolerance,
     /// The current time. If it is `None`, a cluster that is not ready counts as lost immediately.
@@ -38,6 +44,7 @@ pub struct Snapshot<'a> {
 }
 
 static NO_PREDICTIONS: BTreeMap<ClusterKey, Prediction> = BTreeMap::new();
+static NO_RESERVATIONS: Reserved = Reserved::new();
 
 impl<'a> Snapshot<'a> {
     /// Creates a snapshot with default settings and no inventory, predictions or time.
@@ -50,6 +57,8 @@ impl<'a> Snapshot<'a> {
             percentage_to_score: 0,
             start: 0,
             predictions: &NO_PREDICTIONS,
+            reserved: &NO_RESERVATIONS,
+            rule_cache: None,
             tolerance: Tolerance::None,
             now: None,
             fail_over: FailOver::On,
@@ -82,10 +91,37 @@ pub struct Placement<'a> {
     pub decision: Decision<'a>,
     /// Each cluster's verdict.
     pub verdicts: BTreeMap<ClusterKey, Verdict>,
+    pub obstacles: Vec<Obstacle>,
     /// The failover state, or `None` if nothing is divided.
     pub fail_over: Option<Report>,
     /// When to reschedule even if nothing changes.
     pub requeue_at: Option<Timestamp>,
+}
+
+/// Something that keeps a binding from being as requested.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Obstacle {
+    /// Replicas wait for a reservation to end.
+    #[error("capacity is reserved for replicas that their clusters have not reported yet")]
+    Reserved,
+    #[error("{feed} is in {used} cluster(s), and no further one has capacity for minClusters, {min}")]
+    TooFewClusters { feed: String, used: usize, min: usize },
+    #[error("replicas are in {used} clusters, and cannot be moved into maxClusters, {max}")]
+    TooManyClusters { used: usize, max: usize },
+    #[error(
+        "{replicas} replica(s) of {feed} are unschedulable in {cluster}, and no other cluster can take them"
+    )]
+    Unschedulable {
+        feed: String,
+        cluster: String,
+        replicas: u32,
+    },
+    #[error("the rule {rule} fails for {clusters} cluster(s), such as {example}")]
+    RuleFailed {
+        rule: String,
+        clusters: usize,
+        example: String,
+    },
 }
 
 /// The action for the scheduler to take.
@@ -197,12 +233,18 @@ pub enum Verdict {
     /// The cluster has not been ready again for long enough to get replicas back.
     Unstable,
     /// A filter rejected the cluster.
-    Rejected { plugin: Plugin, reason: String },
+    Rejected {
+        plugin: Plugin,
+        reason: String,
+    },
+    RejectedByRule(rules::Rejection),
     /// The cluster passed all filters.
     Feasible {
         scores: Vec<PluginScore>,
         /// The weighted sum of the scores.
         total: i64,
+        /// The rules that failed, with their errors.
+        rule_errors: Vec<(String, String)>,
         /// Whether the cluster was selected.
         chosen: bool,
         /// The taint that would repel the Subscription if it were not already bound.
@@ -218,15 +260,19 @@ impl Verdict {
             Self::Unmatched => Some("cluster(s) didn't match any subscriber's clusterAffinity".to_owned()),
             Self::Unstable => Some("cluster(s) were not ready for long enough".to_owned()),
             Self::Rejected { reason, .. } => Some(reason.clone()),
+            Self::RejectedByRule(rules::Rejection { rule, error }) => Some(match error {
+                None => format!("cluster(s) didn't pass the rule {rule}"),
+                Some(_) => format!("cluster(s) made the rule {rule} fail"),
+            }),
             Self::Unsampled | Self::Feasible { .. } => None,
         }
     }
 }
 
-/// One plugin's score of one cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// One plugin's or rule's score of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PluginScore {
-    pub plugin: Plugin,
+    pub name: String,
     /// From 0 to 100.
     pub score: i64,
     pub weight: i64,

@@ -1,53 +1,187 @@
-//! Divides replicas among clusters.
+//! The arithmetic of dividing replicas among clusters.
 
-/// Divides `desired` by weight. Each share is rounded down, and the remainder goes to the heaviest clusters, one each.
-/// For example, 6 replicas by 2:1:0:2 are 2 + 1 + 0 + 2 with 1 left, giving 3 + 1 + 0 + 2.
-///
-/// Ties keep the given order, so callers pass clusters in key order. The result is empty if all weights are zero.
-pub fn by_weight(desired: u32, weights: &[u64]) -> Vec<u32> {
-    let total: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
-    if total == 0 {
-        return Vec::new();
-    }
-    let share = |weight: &u64| {
-        let share = u128::from(*weight) * u128::from(desired) / total;
-        u32::try_from(share).expect("a share is at most the whole")
-    };
-    let mut shares: Vec<u32> = weights.iter().map(share).collect();
-    let rest = desired - shares.iter().sum::<u32>();
-    for index in heaviest_first(weights).into_iter().take(rest as usize) {
-        shares[index] += 1;
-    }
-    shares
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
+
+/// A cluster in a division by weight.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Weighted {
+    pub weight: u64,
+    /// The most replicas that it may have.
+    pub cap: Option<u32>,
+    /// The replicas that it has.
+    pub current: u32,
+    /// The last tie-breaker.
+    pub hash: u64,
 }
 
-/// Divides `desired` by weight with optional per-cluster caps, redistributing the excess: 10 by 1:1 with the second
-/// capped at 3 gives 7 + 3. Returns `None` if no uncapped cluster has a weight.
-pub fn by_weight_up_to(desired: u32, weights: &[u64], caps: &[Option<u32>]) -> Option<Vec<u32>> {
-    let mut fixed: Vec<Option<u32>> = vec![None; weights.len()];
+impl Weighted {
+    fn max(&self) -> u32 {
+        if self.weight == 0 {
+            0
+        } else {
+            self.cap.unwrap_or(u32::MAX)
+        }
+    }
+}
+
+/// Divides `desired` by Webster's method: each next replica goes to the largest weight / (2 × replicas + 1). A tie goes
+/// to the cluster with fewer replicas, then to one that has this replica already, and then by hash.
+///
+/// Returns `None` if the clusters with a weight are capped below `desired`.
+pub fn by_weight(desired: u32, clusters: &[Weighted]) -> Option<Vec<u32>> {
+    webster(desired, clusters, |it| (0, it.max()))
+}
+
+/// Scales the current shares to `desired`, so that a larger total lowers none, and a smaller one raises none. Returns
+/// `None` if that would exceed a cap.
+pub fn scale(desired: u32, clusters: &[Weighted]) -> Option<Vec<u32>> {
+    if clusters.iter().any(|it| it.current > it.max()) {
+        None
+    } else if u64::from(desired) >= sum(clusters.iter().map(|it| it.current)) {
+        webster(desired, clusters, |it| (it.current, it.max()))
+    } else {
+        webster(desired, clusters, |it| (0, it.current))
+    }
+}
+
+/// Returns whether the current shares follow from the weights, by Webster's method or by Clusternet's rounding.
+pub fn follows_weights(clusters: &[Weighted]) -> bool {
+    let current = || clusters.iter().map(|it| it.current);
+    let Ok(total) = u32::try_from(sum(current())) else {
+        return false;
+    };
+    let is_current = |shares: Option<Vec<u32>>| shares.is_some_and(|it| it.into_iter().eq(current()));
+    // Among equal weights, Tombolo 0.5 gave the remainder in key order, and Clusternet gives it in any order.
+    is_current(by_weight(total, clusters))
+        || is_current(as_clusternet(total, clusters, |_| 0))
+        || is_current(as_clusternet(total, clusters, |it| it.current))
+}
+
+fn sum(shares: impl IntoIterator<Item = u32>) -> u64 {
+    shares.into_iter().map(u64::from).sum()
+}
+
+/// A cluster's claim to its next replica. The greatest wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Bid {
+    quotient: Quotient,
+    replicas: Reverse<u32>,
+    has_it: bool,
+    hash: u64,
+    index: usize,
+}
+
+/// An exact fraction.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Quotient(pub(crate) u64, pub(crate) u64);
+
+impl Quotient {
+    /// Returns Webster's priority of a cluster with this weight and these replicas.
+    pub(crate) fn webster(weight: u64, replicas: u32) -> Self {
+        Self(weight, 2 * u64::from(replicas) + 1)
+    }
+}
+
+impl Ord for Quotient {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (u128::from(self.0) * u128::from(other.1)).cmp(&(u128::from(other.0) * u128::from(self.1)))
+    }
+}
+
+impl PartialOrd for Quotient {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Quotient {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Quotient {}
+
+/// Applies Webster's method within each cluster's least and greatest share.
+fn webster(
+    desired: u32,
+    clusters: &[Weighted],
+    bounds: impl Fn(&Weighted) -> (u32, u32),
+) -> Option<Vec<u32>> {
+    let desired = u64::from(desired);
+    if sum(clusters.iter().map(|it| bounds(it).1)) < desired {
+        return None;
+    }
+    let weights = clusters
+        .iter()
+        .map(|it| u128::from(it.weight))
+        .sum::<u128>()
+        .max(1);
+    // Rounding each cluster's part of any total gives a state that the method passes through. Search for one that
+    // lacks at most a replica per cluster, so that the time does not grow with `desired`.
+    let rounded = |total: u128| {
+        let share = |cluster: &Weighted| {
+            let doubled = (2 * u128::from(cluster.weight)).saturating_mul(total);
+            let share = doubled.saturating_add(weights - 1) / (2 * weights);
+            let (min, max) = bounds(cluster);
+            u32::try_from(share).unwrap_or(u32::MAX).clamp(min, max)
+        };
+        Vec::from_iter(clusters.iter().map(share))
+    };
+    let mut shares = Vec::from_iter(clusters.iter().map(|it| bounds(it).0));
+    let (mut low, mut high, mut total) = (0, None, u128::from(desired));
+    while desired - sum(shares.iter().copied()) > clusters.len() as u64 {
+        let candidate = rounded(total);
+        if sum(candidate.iter().copied()) <= desired {
+            (low, shares) = (total, candidate);
+        } else {
+            high = Some(total);
+        }
+        total = high.map_or(2 * low, |high| low.midpoint(high));
+    }
+    let bid = |index: usize, replicas: u32| {
+        let cluster = &clusters[index];
+        (replicas < bounds(cluster).1).then_some(Bid {
+            quotient: Quotient::webster(cluster.weight, replicas),
+            replicas: Reverse(replicas),
+            has_it: cluster.current > replicas,
+            hash: cluster.hash,
+            index,
+        })
+    };
+    let mut bids: BinaryHeap<Bid> = (0..clusters.len()).filter_map(|it| bid(it, shares[it])).collect();
+    for _ in sum(shares.iter().copied())..desired {
+        let index = bids.pop()?.index;
+        shares[index] += 1;
+        bids.extend(bid(index, shares[index]));
+    }
+    Some(shares)
+}
+
+/// Divides as Clusternet does: each share is rounded down, and the remainder goes to the heaviest clusters, one each.
+/// A cluster that would exceed its cap gets the cap, and the others divide the rest.
+fn as_clusternet(desired: u32, clusters: &[Weighted], tie: impl Fn(&Weighted) -> u32) -> Option<Vec<u32>> {
+    let mut open = Vec::from_iter(0..clusters.len());
+    open.sort_by_key(|index| Reverse((clusters[*index].weight, tie(&clusters[*index]))));
+    let (mut shares, mut rest) = (vec![0; clusters.len()], u128::from(desired));
     loop {
-        let taken: u64 = fixed.iter().flatten().map(|share| u64::from(*share)).sum();
-        let rest = u32::try_from(u64::from(desired).checked_sub(taken)?).ok()?;
-        let uncapped = |(weight, fixed): (&u64, &Option<u32>)| if fixed.is_none() { *weight } else { 0 };
-        let uncapped: Vec<u64> = weights.iter().zip(&fixed).map(uncapped).collect();
-        let mut shares = by_weight(rest, &uncapped);
-        if shares.is_empty() {
-            if rest > 0 {
-                return None;
-            }
-            shares = vec![0; weights.len()];
+        let weights: u128 = open.iter().map(|it| u128::from(clusters[*it].weight)).sum();
+        let floor = |index: &usize| u128::from(clusters[*index].weight) * rest / weights.max(1);
+        let remainder = rest - open.iter().map(floor).sum::<u128>();
+        for (index, position) in open.iter().zip(0..) {
+            shares[*index] = u32::try_from(floor(index) + u128::from(position < remainder)).ok()?;
         }
-        let mut is_within = true;
-        for ((fixed, share), cap) in fixed.iter_mut().zip(&shares).zip(caps) {
-            if let Some(cap) = cap.filter(|cap| fixed.is_none() && share > cap) {
-                *fixed = Some(cap);
-                is_within = false;
-            }
+        let (capped, others): (Vec<usize>, _) =
+            open.iter().partition(|it| shares[**it] > clusters[**it].max());
+        if capped.is_empty() {
+            return Some(shares);
         }
-        if is_within {
-            let final_share = |(fixed, share): (&Option<u32>, &u32)| fixed.unwrap_or(*share);
-            return Some(fixed.iter().zip(&shares).map(final_share).collect());
+        for index in capped {
+            shares[index] = clusters[index].max();
+            rest -= u128::from(shares[index]);
         }
+        open = others;
     }
 }
 
@@ -70,19 +204,12 @@ pub fn by_capacity(change: i64, capacities: &[u32]) -> Vec<i64> {
     let mut shares: Vec<i64> = exact.iter().map(share).collect();
     let rest = change - shares.iter().map(|share| i128::from(*share)).sum::<i128>();
     let mut order: Vec<usize> = (0..capacities.len()).collect();
-    order.sort_by_key(|index| std::cmp::Reverse((exact[*index] % total).abs()));
+    order.sort_by_key(|index| Reverse((exact[*index] % total).abs()));
     let rest_count = usize::try_from(rest.abs()).expect("the rest is less than the number of clusters");
     for index in order.into_iter().take(rest_count) {
         shares[index] += if rest > 0 { 1 } else { -1 };
     }
     shares
-}
-
-/// Returns the indexes by descending weight, keeping the order of ties.
-pub fn heaviest_first(weights: &[u64]) -> Vec<usize> {
-    let mut order: Vec<usize> = (0..weights.len()).collect();
-    order.sort_by_key(|index| std::cmp::Reverse(weights[*index]));
-    order
 }
 
 #[cfg(test)]
@@ -91,20 +218,53 @@ mod tests {
 
     use super::*;
 
+    fn weighted(weights: &[u64], current: &[u32]) -> Vec<Weighted> {
+        let cluster = |(index, weight): (usize, &u64)| Weighted {
+            weight: *weight,
+            current: current.get(index).copied().unwrap_or(0),
+            ..Weighted::default()
+        };
+        weights.iter().enumerate().map(cluster).collect()
+    }
+
     #[test]
-    fn divides_by_weight() {
-        let table: [(&str, u32, &[u64], &[u32]); 5] = [
-            ("equal to the weights", 5, &[2, 1, 0, 2], &[2, 1, 0, 2]),
-            ("a multiple", 10, &[2, 1, 2], &[4, 2, 4]),
-            ("with a remainder", 6, &[2, 1, 0, 2], &[3, 1, 0, 2]),
-            ("fewer than the weights", 5, &[5, 1, 0, 2], &[4, 0, 0, 1]),
-            ("no weight", 5, &[0, 0], &[]),
+    fn divides_by_websters_method() {
+        let table: [(u32, &[u64], &[u32]); 6] = [
+            (5, &[2, 1, 0, 2], &[2, 1, 0, 2]),
+            (10, &[2, 1, 2], &[4, 2, 4]),
+            (5, &[17, 11, 6], &[2, 2, 1]),
+            (6, &[17, 11, 6], &[3, 2, 1]),
+            (2, &[3, 1], &[1, 1]),
+            (4_000_000_000, &[3, 1], &[3_000_000_000, 1_000_000_000]),
         ];
-        for (row, desired, weights, expected) in table {
-            assert_eq!(by_weight(desired, weights), expected, "{row}");
+        for (desired, weights, expected) in table {
+            assert_eq!(
+                by_weight(desired, &weighted(weights, &[])).unwrap(),
+                expected,
+                "{weights:?}"
+            );
         }
-        assert_eq!(heaviest_first(&[3, 1, 2]), [0, 2, 1], "unordered");
-        assert_eq!(heaviest_first(&[1, 2, 3, 4]), [3, 2, 1, 0], "ascending");
+    }
+
+    #[test]
+    fn recognizes_both_roundings() {
+        let table: [(&[u64], &[u32], bool); 8] = [
+            (&[17, 11, 6], &[3, 2, 0], true),
+            (&[17, 11, 6], &[4, 1, 1], true),
+            (&[17, 11, 6], &[2, 2, 1], true),
+            (&[17, 11, 6], &[5, 0, 0], false),
+            (&[1, 1, 1], &[0, 1, 0], true),
+            (&[1, 1], &[2, 0], false),
+            (&[2, 1], &[2, 2], false),
+            (&[1, 0], &[1, 1], false),
+        ];
+        for (weights, current, expected) in table {
+            assert_eq!(
+                follows_weights(&weighted(weights, current)),
+                expected,
+                "{weights:?} {current:?}"
+            );
+        }
     }
 
     #[test]
@@ -121,7 +281,9 @@ mod tests {
             (0, &[1, 1], &[Some(0), Some(0)], Some(&[0, 0])),
         ];
         for (desired, weights, caps, expected) in table {
-            let actual = by_weight_up_to(desired, weights, caps);
+            let mut clusters = weighted(weights, &[]);
+            clusters.iter_mut().zip(caps).for_each(|(it, cap)| it.cap = *cap);
+            let actual = by_weight(desired, &clusters);
             assert_eq!(actual.as_deref(), expected, "{weights:?} {caps:?}");
         }
     }
@@ -155,17 +317,19 @@ mod tests {
             prop_assert!(shares.iter().zip(&capacities).all(|(share, free)| share.unsigned_abs() <= u64::from(*free)));
         }
 
+        /// The search for a starting point must not change the result of giving out one replica after another.
         #[test]
-        fn shares_sum_to_desired_and_skip_zero_weights(
-            desired in any::<u32>(), weights in proptest::collection::vec(0_u64..1_000, 1..20)
+        fn equals_one_replica_at_a_time(
+            desired in 0_u32..300, clusters in proptest::collection::vec((0_u64..50, proptest::option::of(0_u32..40)), 1..8)
         ) {
-            let shares = by_weight(desired, &weights);
-            if weights.iter().all(|weight| *weight == 0) {
-                prop_assert!(shares.is_empty());
-            } else {
-                prop_assert_eq!(shares.iter().map(|n| u64::from(*n)).sum::<u64>(), u64::from(desired));
-                prop_assert!(shares.iter().zip(&weights).all(|(share, weight)| *weight > 0 || *share == 0));
+            let mut clusters = Vec::from_iter(clusters.into_iter().map(|(weight, cap)| Weighted { weight, cap, ..Weighted::default() }));
+            let expected = by_weight(desired, &clusters);
+            let mut shares = Some(vec![0; clusters.len()]);
+            for total in 1..=desired {
+                shares = scale(total, &clusters);
+                clusters.iter_mut().zip(shares.iter().flatten()).for_each(|(it, share)| it.current = *share);
             }
+            prop_assert_eq!(shares, expected);
         }
     }
 }

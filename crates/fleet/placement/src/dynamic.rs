@@ -1,89 +1,355 @@
 //! The DynamicAssigner plugin: new replicas go where there is capacity, and existing ones stay in place.
 //!
 //! Only the difference from the desired count is divided: a scale-up by free capacity, a scale-down by current
-//! replicas. So a cluster never loses replicas because another one joined. A lost cluster's replicas count as missing,
-//! but are removed from it only to the extent that they fit elsewhere.
+//! replicas. So a cluster never loses replicas because another one joined. Placed replicas move only from a lost
+//! cluster, because they are unschedulable, or to meet the bounds on the number of clusters, and then only to the extent
+//! that they fit elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::constraints::{self, Constraints, Row};
+use crate::decision::{Obstacle, Snapshot};
 use crate::divide;
+use crate::fleet::Slot;
 use crate::model::{ClusterKey, Inventory};
+use crate::predict::Estimate;
+use crate::reservations::{self, Footprint};
 use crate::shares::Shares;
 
-/// The result of a dynamic division.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Assigned<'a> {
-    pub shares: Shares<'a>,
-    /// The number of replicas that did not fit, by feed key. Fully scheduled feeds have no entry.
-    pub unscheduled: BTreeMap<String, u32>,
-}
-
-/// Returns whether any feed has fewer replicas than desired, which is the only case that needs predictions.
+/// Returns whether any feed has fewer replicas than desired.
 pub fn needs_capacity(current: &Shares<'_>, inventory: &Inventory) -> bool {
-    let is_short = |feed: &crate::model::InventoryFeed| missing(current, &feed.feed.key(), feed.desired) > 0;
-    inventory.feeds.iter().any(is_short)
+    inventory
+        .feeds
+        .iter()
+        .any(|it| missing(current, &it.feed.key(), it.desired) > 0)
 }
 
 fn missing(current: &Shares<'_>, feed: &str, desired: Option<u32>) -> i64 {
     desired.map_or(0, |desired| i64::from(desired) - current.total(feed))
 }
 
-/// Returns each cluster's replicas of a feed.
-fn replicas_of(shares: &Shares<'_>, feed: &str) -> Vec<u32> {
-    let number = |n: &i64| u32::try_from(*n).unwrap_or(0);
-    shares.get(feed).into_iter().flatten().map(number).collect()
+/// A cluster that can take replicas.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) key: &'a ClusterKey,
+    /// By feed. Unknown capacity counts as zero.
+    pub(crate) capacity: &'a [Option<Estimate>],
 }
 
-/// A cluster that can take missing replicas, and its capacity for each feed. Unknown capacity counts as zero.
-pub type Candidate<'a> = (&'a ClusterKey, &'a [Option<u32>]);
+/// A division in progress. A feed is its index in the inventory.
+#[derive(Clone)]
+pub(crate) struct Assigner<'a, 'b> {
+    snapshot: &'b Snapshot<'a>,
+    inventory: &'b Inventory,
+    /// In key order.
+    candidates: &'b [Candidate<'a>],
+    /// Empty if all are equal.
+    scores: &'b BTreeMap<Slot, i64>,
+    shares: Shares<'a>,
+    /// The replicas that this decision has added, by feed, in the order of the candidates.
+    added: BTreeMap<usize, Vec<u32>>,
+    obstacles: BTreeSet<Obstacle>,
+}
 
-/// Divides missing replicas among the candidates and removes surplus ones.
-///
-/// `current` holds the replicas that clusters keep. The candidates must be in key order.
-pub fn assign<'a>(current: Shares<'a>, inventory: &Inventory, candidates: &[Candidate<'a>]) -> Assigned<'a> {
-    let keys: Vec<&ClusterKey> = candidates.iter().map(|(key, _)| *key).collect();
-    let is_new = current.clusters().is_empty();
-    let mut shares = current;
-    let mut unscheduled = BTreeMap::new();
-    for (index, entry) in inventory.feeds.iter().enumerate() {
-        let key = entry.feed.key();
-        if entry.desired.is_none() {
-            shares.add_undivided(&key);
-            continue;
+impl<'a, 'b> Assigner<'a, 'b> {
+    /// Starts from the replicas that clusters keep.
+    pub(crate) fn new(
+        snapshot: &'b Snapshot<'a>,
+        inventory: &'b Inventory,
+        candidates: &'b [Candidate<'a>],
+        scores: &'b BTreeMap<Slot, i64>,
+        shares: Shares<'a>,
+    ) -> Self {
+        Self {
+            snapshot,
+            inventory,
+            candidates,
+            scores,
+            shares,
+            added: BTreeMap::new(),
+            obstacles: BTreeSet::new(),
         }
-        let missing = missing(&shares, &key, entry.desired);
-        if missing > 0 || shares.get(&key).is_none() {
-            let capacity_of =
-                |(_, capacity): &Candidate<'_>| capacity.get(index).copied().flatten().unwrap_or(0);
-            let capacity: Vec<u32> = candidates.iter().map(capacity_of).collect();
-            let changes = divide::by_capacity(missing, &capacity);
-            shares.add(&key, &keys, &changes);
-            let rest = missing - changes.iter().sum::<i64>();
-            if let Some(rest) = u32::try_from(rest).ok().filter(|rest| *rest > 0) {
-                unscheduled.insert(key, rest);
+    }
+
+    /// Places missing replicas and removes surplus ones. Returns the number that did not fit, by feed key.
+    pub(crate) fn assign(&mut self) -> BTreeMap<String, u32> {
+        let is_new = self.shares.clusters().is_empty();
+        let mut unscheduled = BTreeMap::new();
+        let keys = Vec::from_iter(self.inventory.feeds.iter().map(|entry| entry.feed.key()));
+        self.shares.retain_feeds(|feed| keys.iter().any(|it| it == feed));
+        for (feed, (entry, key)) in self.inventory.feeds.iter().zip(keys).enumerate() {
+            let missing = missing(&self.shares, &key, entry.desired);
+            let count = u32::try_from(missing.abs()).unwrap_or(u32::MAX);
+            if entry.desired.is_none() {
+                self.shares.add_undivided(&key);
+            } else if missing > 0 || self.shares.get(&key).is_none() {
+                let rest = count - self.grow(feed, count, None);
+                unscheduled.extend((rest > 0).then_some((key, rest)));
+            } else if missing < 0 {
+                self.shrink(feed, count);
             }
-        } else if missing < 0 {
-            let replicas = replicas_of(&shares, &key);
-            let clusters = shares.clusters().to_vec();
-            shares.add(&key, &clusters, &divide::by_capacity(missing, &replicas));
+        }
+        if is_new {
+            // Undivided feeds go to all candidates.
+            self.shares.add_clusters(&self.keys());
+        }
+        unscheduled
+    }
+
+    /// Leaves the replicas that did not fit elsewhere on the lost clusters, so that none is removed without a replacement.
+    pub(crate) fn keep_on_lost(&mut self, unscheduled: &BTreeMap<String, u32>, lost: &Shares<'a>) {
+        for (feed, unscheduled) in unscheduled {
+            let kept = divide::by_capacity(i64::from(*unscheduled), &lost.replicas(feed));
+            let kept = lost.clusters().iter().copied().zip(kept);
+            let (clusters, kept): (Vec<_>, Vec<_>) = kept.filter(|(_, kept)| *kept > 0).unzip();
+            self.shares.add(feed, &clusters, &kept);
         }
     }
-    if is_new {
-        // Undivided feeds go to all candidates.
-        shares.add_clusters(&keys);
-    }
-    let feeds: BTreeSet<String> = inventory.feeds.iter().map(|entry| entry.feed.key()).collect();
-    shares.retain_feeds(|feed| feeds.contains(feed));
-    Assigned { shares, unscheduled }
-}
 
-/// Leaves the replicas that did not fit elsewhere on the lost clusters, so that none is removed without a replacement.
-pub fn keep_on_lost<'a>(assigned: &mut Assigned<'a>, lost: &Shares<'a>) {
-    for (feed, unscheduled) in &assigned.unscheduled {
-        let kept = divide::by_capacity(i64::from(*unscheduled), &replicas_of(lost, feed));
-        let kept = lost.clusters().iter().copied().zip(kept);
-        let (clusters, kept): (Vec<_>, Vec<_>) = kept.filter(|(_, kept)| *kept > 0).unzip();
-        assigned.shares.add(feed, &clusters, &kept);
+    /// Moves the replicas that a cluster's predictor reports as unschedulable.
+    pub(crate) fn move_unschedulable(&mut self, cluster: &'a ClusterKey) {
+        let Some(Ok(capacity)) = self.snapshot.predictions.get(cluster) else {
+            return;
+        };
+        for (feed, (entry, estimate)) in self.inventory.feeds.iter().zip(capacity).enumerate() {
+            let Some(pods) = estimate.as_ref().and_then(|it| it.pods) else {
+                continue;
+            };
+            // The cluster keeps pods beyond its share until their replacements are ready. Those have moved already.
+            let share = self.shares.share(&entry.feed.key(), cluster);
+            let count = pods.unschedulable.min(share.saturating_sub(pods.scheduled));
+            let max = self.constraints().max_clusters.max(self.shares.used().len());
+            let mut moved = 0;
+            if count > 0 {
+                self.attempt(|it| {
+                    moved = it.relocate(feed, cluster, count);
+                    moved *= u32::from(it.shares.used().len() <= max);
+                    moved > 0
+                });
+            }
+            self.obstacles
+                .extend((moved < count).then(|| Obstacle::Unschedulable {
+                    feed: entry.feed.key(),
+                    cluster: cluster.name.clone(),
+                    replicas: count - moved,
+                }));
+        }
+    }
+
+    /// Moves replicas out of the clusters that `can_give` allows, until `maxClusters` and `minClusters` are met.
+    pub(crate) fn move_into_bounds(&mut self, can_give: impl Fn(&ClusterKey) -> bool) {
+        let Some(constraints) = self.snapshot.subscription.constraints.as_deref() else {
+            return;
+        };
+        let keys = Vec::from_iter(self.inventory.feeds.iter().map(|entry| entry.feed.key()));
+        let mut givers = Vec::from_iter(self.shares.used().into_iter().filter(|it| can_give(it.0)));
+        givers.sort_by_cached_key(|(key, replicas)| {
+            let cluster = self.snapshot.clusters.get(key);
+            (
+                cluster.map(|it| constraints.preference(&it.labels)),
+                self.score(key),
+                *replicas,
+            )
+        });
+        for (cluster, _) in &givers {
+            if self.shares.used().len() <= constraints.max_clusters {
+                break;
+            }
+            self.attempt(|it| {
+                keys.iter().enumerate().all(|(feed, key)| {
+                    let share = it.shares.share(key, cluster);
+                    share == 0 || it.relocate(feed, cluster, share) == share
+                })
+            });
+        }
+        for (feed, key) in keys.iter().enumerate() {
+            let count = |it: &Self| it.shares.replicas(key).into_iter().filter(|it| *it > 0).count();
+            for (cluster, _) in &givers {
+                while count(self) < constraints.min_clusters && self.shares.share(key, cluster) > 1 {
+                    let before = count(self);
+                    if !self.attempt(|it| it.relocate(feed, cluster, 1) == 1 && count(it) > before) {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the shares, and what keeps them from being as requested.
+    pub(crate) fn finish(mut self) -> (Shares<'a>, Vec<Obstacle>) {
+        if let Some(constraints) = &self.snapshot.subscription.constraints {
+            self.obstacles
+                .extend(constraints.violations(&self.shares, self.inventory));
+        }
+        (self.shares, Vec::from_iter(self.obstacles))
+    }
+
+    /// Keeps a change only if it returns `true`.
+    fn attempt(&mut self, change: impl FnOnce(&mut Self) -> bool) -> bool {
+        let mut changed = self.clone();
+        let is_kept = change(&mut changed);
+        if is_kept {
+            *self = changed;
+        } else {
+            self.obstacles = changed.obstacles;
+        }
+        is_kept
+    }
+
+    /// Moves up to `count` replicas out of a cluster, and returns how many fit elsewhere.
+    fn relocate(&mut self, feed: usize, from: &'a ClusterKey, count: u32) -> u32 {
+        let key = self.inventory.feeds[feed].feed.key();
+        self.shares.add(&key, &[from], &[-i64::from(count)]);
+        let moved = self.grow(feed, count, Some(from));
+        self.shares.add(&key, &[from], &[i64::from(count - moved)]);
+        moved
+    }
+
+    /// Adds up to `count` replicas, and returns how many fit.
+    fn grow(&mut self, feed: usize, count: u32, except: Option<&ClusterKey>) -> u32 {
+        let (mut free, mut unreserved) = self.room(feed);
+        if let Some(index) = self.candidates.iter().position(|it| Some(it.key) == except) {
+            (free[index], unreserved[index]) = (0, 0);
+        }
+        let total = |room: &[u32]| room.iter().copied().fold(0, u32::saturating_add).min(count);
+        let (added, without_reservations) = if self.is_proportional() {
+            let added = divide::by_capacity(count.into(), &unreserved).into_iter();
+            (
+                added.map(|it| u32::try_from(it).unwrap_or(0)).collect(),
+                total(&free),
+            )
+        } else {
+            let mut added = self.constraints().grow(&self.rows(feed, &free), count);
+            added.truncate(self.candidates.len());
+            let wanted = total(&added);
+            // Reservations overestimate, and replicas stay where they are placed. So they wait for the exact figure
+            // rather than go to a cluster that is less preferred.
+            if added.iter().zip(&unreserved).any(|(added, room)| added > room) {
+                added.fill(0);
+            }
+            (added, wanted)
+        };
+        let placed = total(&added);
+        if placed < without_reservations {
+            self.obstacles.insert(Obstacle::Reserved);
+        }
+        let changes = Vec::from_iter(added.iter().map(|it| i64::from(*it)));
+        self.shares
+            .add(&self.inventory.feeds[feed].feed.key(), &self.keys(), &changes);
+        let sums = self.added.entry(feed).or_insert_with(|| vec![0; added.len()]);
+        sums.iter_mut().zip(added).for_each(|(sum, added)| *sum += added);
+        placed
+    }
+
+    fn shrink(&mut self, feed: usize, count: u32) {
+        let key = self.inventory.feeds[feed].feed.key();
+        if self.is_proportional() || count > constraints::MAX_STEPS {
+            let changes = divide::by_capacity(-i64::from(count), &self.shares.replicas(&key));
+            let clusters = self.shares.clusters().to_vec();
+            return self.shares.add(&key, &clusters, &changes);
+        }
+        let rows = self.rows(feed, &[]);
+        let removed = rows.iter().zip(self.constraints().shrink(&rows, count));
+        let removed = removed
+            .filter(|it| it.1 > 0)
+            .map(|(row, it)| (&row.cluster.key, -i64::from(it)));
+        let (clusters, changes): (Vec<_>, Vec<_>) = removed.unzip();
+        self.shares.add(&key, &clusters, &changes);
+    }
+
+    /// Returns how many more replicas fit in each candidate: as predicted, and beside all that is reserved.
+    fn room(&self, feed: usize) -> (Vec<u32>, Vec<u32>) {
+        let footprint = |feed: usize| Footprint::of(&self.inventory.feeds[feed]);
+        let own = footprint(feed);
+        let others = self.added.iter().filter(|it| *it.0 != feed);
+        let others =
+            Vec::from_iter(others.map(|(other, added)| (own.displaced_by(&footprint(*other)), added)));
+        let added = self.added.get(&feed);
+        let room = |(index, candidate): (usize, &Candidate<'_>)| {
+            let Some(Some(estimate)) = candidate.capacity.get(feed) else {
+                return (0, 0);
+            };
+            let free = estimate.room().saturating_sub(added.map_or(0, |it| it[index]));
+            let claims = self
+                .snapshot
+                .reserved
+                .get(candidate.key)
+                .map_or(0, |it| reservations::displaced(&own, it));
+            let others = others
+                .iter()
+                .map(|(each, added)| each.saturating_mul(added[index]));
+            (
+                free,
+                others
+                    .chain([claims, estimate.pending])
+                    .fold(free, u32::saturating_sub),
+            )
+        };
+        self.candidates.iter().enumerate().map(room).unzip()
+    }
+
+    /// Returns a row for each candidate, followed by the other bound clusters.
+    fn rows(&self, feed: usize, free: &[u32]) -> Vec<Row<'a>> {
+        let key = self.inventory.feeds[feed].feed.key();
+        let shares = self
+            .shares
+            .clusters()
+            .iter()
+            .copied()
+            .zip(self.shares.replicas(&key));
+        let (shares, used) = (BTreeMap::from_iter(shares), self.shares.used());
+        let later = self.inventory.feeds.iter().enumerate().skip(feed + 1);
+        let later = later.map(|(index, it)| (index, missing(&self.shares, &it.feed.key(), it.desired)));
+        let later = Vec::from_iter(later.filter_map(|(index, it)| Some((index, u32::try_from(it).ok()?))));
+        let row = |key: &'a ClusterKey, candidate: Option<(usize, &Candidate<'_>)>| {
+            let load = |(other, count): &(usize, u32)| {
+                let estimate = candidate.and_then(|it| it.1.capacity.get(*other)?.as_ref());
+                constraints::load(*count, estimate.map_or(0, Estimate::room))
+            };
+            Some(Row {
+                cluster: self.snapshot.clusters.get(key)?,
+                replicas: shares.get(key).copied().unwrap_or(0),
+                is_used: used.contains_key(key),
+                room: candidate.map(|(index, _)| free.get(index).copied().unwrap_or(0)),
+                other_load: later.iter().map(load).fold(0, u64::saturating_add),
+                score: self.score(key),
+            })
+        };
+        let is_other = |key: &&&ClusterKey| self.candidates.binary_search_by(|it| it.key.cmp(key)).is_err();
+        let others = self
+            .shares
+            .clusters()
+            .iter()
+            .filter(is_other)
+            .map(|key| row(key, None));
+        let candidates = self
+            .candidates
+            .iter()
+            .enumerate()
+            .map(|it| row(it.1.key, Some(it)));
+        candidates.chain(others).flatten().collect()
+    }
+
+    /// Returns whether no cluster is preferred to another, so that capacity alone decides.
+    fn is_proportional(&self) -> bool {
+        self.snapshot.subscription.constraints.is_none() && self.scores.is_empty()
+    }
+
+    fn constraints(&self) -> &'a Constraints {
+        self.snapshot
+            .subscription
+            .constraints
+            .as_deref()
+            .unwrap_or(&constraints::NONE)
+    }
+
+    fn score(&self, key: &ClusterKey) -> i64 {
+        let slot = self.snapshot.clusters.slot(key);
+        slot.and_then(|it| self.scores.get(&it)).copied().unwrap_or(0)
+    }
+
+    fn keys(&self) -> Vec<&'a ClusterKey> {
+        self.candidates.iter().map(|it| it.key).collect()
     }
 }
 
@@ -93,6 +359,42 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::{Fleet, Profile, Subscription};
+
+    struct Assigned {
+        shares: Shares<'static>,
+        unscheduled: BTreeMap<String, u32>,
+    }
+
+    fn assign(
+        current: Shares<'static>,
+        inventory: &Inventory,
+        candidates: &[Candidate<'static>],
+    ) -> Assigned {
+        assign_with_lost(current, &Shares::default(), inventory, candidates)
+    }
+
+    fn assign_with_lost(
+        current: Shares<'static>,
+        lost: &Shares<'static>,
+        inventory: &Inventory,
+        candidates: &[Candidate<'static>],
+    ) -> Assigned {
+        let inputs = (
+            Subscription::from_value(&Value::Null).unwrap(),
+            Fleet::default(),
+            Profile::new(""),
+        );
+        let (subscription, fleet, profile) = &*Box::leak(Box::new(inputs));
+        let (snapshot, scores) = (Snapshot::new(subscription, fleet, profile), BTreeMap::new());
+        let mut assigner = Assigner::new(&snapshot, inventory, candidates, &scores, current);
+        let unscheduled = assigner.assign();
+        assigner.keep_on_lost(&unscheduled, lost);
+        Assigned {
+            shares: assigner.finish().0,
+            unscheduled,
+        }
+    }
 
     fn key(name: &str) -> &'static ClusterKey {
         Box::leak(Box::new(ClusterKey::new("ns", name)))
@@ -129,16 +431,19 @@ mod tests {
     /// Returns the named candidates, given each feed's capacity in each of them.
     fn candidates(names: &str, capacities: &[&[u32]]) -> Vec<Candidate<'static>> {
         let capacity = |cluster: usize| {
-            let capacity: Vec<Option<u32>> = capacities
+            let capacity: Vec<Option<Estimate>> = capacities
                 .iter()
-                .map(|capacity| capacity.get(cluster).copied())
+                .map(|capacity| capacity.get(cluster).map(|it| Estimate::from(*it)))
                 .collect();
             &*capacity.leak()
         };
         names
             .split(' ')
             .enumerate()
-            .map(|(index, name)| (key(name), capacity(index)))
+            .map(|(index, name)| Candidate {
+                key: key(name),
+                capacity: capacity(index),
+            })
             .collect()
     }
 
@@ -256,8 +561,8 @@ mod tests {
         fn removes_no_replica_without_a_replacement(on_ready in 0_u32..50, lost in 0_u32..50, capacity in 0_u32..50, desired in 0_u32..200) {
             let inventory = inventory(&format!("f1 {desired}"));
             let candidates = candidates("c1", &[&[capacity]]);
-            let mut assigned = assign(shares(&format!("c1 | f1 {on_ready}")), &inventory, &candidates);
-            keep_on_lost(&mut assigned, &shares(&format!("c2 | f1 {lost}")));
+            let (current, on_lost) = (shares(&format!("c1 | f1 {on_ready}")), shares(&format!("c2 | f1 {lost}")));
+            let assigned = assign_with_lost(current, &on_lost, &inventory, &candidates);
             let total = assigned.shares.total(&feed_key("f1"));
             prop_assert!(total >= i64::from(desired.min(on_ready + lost)));
             prop_assert!(total <= i64::from(desired));
@@ -275,7 +580,7 @@ mod tests {
             let first = assign(current, &inventory, &candidates);
             let limit = before + i64::from(capacity.iter().sum::<u32>());
             prop_assert_eq!(first.shares.total(&feed_key("f1")), i64::from(desired).min(limit.max(before)));
-            let full: Vec<Candidate<'_>> = candidates.iter().map(|(key, _)| (*key, [Some(0)].as_slice())).collect();
+            let full: Vec<Candidate<'_>> = candidates.iter().map(|it| Candidate { capacity: &[], ..*it }).collect();
             let again = assign(first.shares.clone(), &inventory, &full);
             prop_assert_eq!(again.shares, first.shares);
         }

@@ -7,7 +7,8 @@ use fleet_api::labels;
 use crate::config::Plugin;
 use crate::decision::{Placement, PluginScore, Snapshot, Verdict};
 use crate::model::{Cluster, ClusterKey, Subscription};
-use crate::taints;
+use crate::reservations::{self, Footprint};
+use crate::{rules, taints};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterExplanation {
@@ -48,25 +49,83 @@ pub fn explain(snapshot: &Snapshot<'_>, placement: &Placement<'_>) -> Vec<Cluste
             if let Some(cluster) = snapshot.clusters.get(key) {
                 describe(subscription, cluster, verdict, &mut explanation);
             }
-            match (snapshot.predictions.get(key), snapshot.inventory) {
-                (Some(Ok(capacity)), Some(inventory)) => {
-                    let divided = inventory
-                        .feeds
-                        .iter()
-                        .zip(capacity)
-                        .filter(|(feed, _)| feed.desired.is_some());
-                    let by_feed = divided.map(|(feed, capacity)| (feed.feed.key(), capacity.unwrap_or(0)));
-                    explanation.capacity = by_feed.collect();
-                }
-                (Some(Err(message)), _) => {
-                    explanation.message = format!("{}: {message}", Plugin::Predictor.name());
-                    explanation.remedy = "check the cluster's predictor, or divide by weight".to_owned();
-                }
-                (Some(Ok(_)) | None, _) => {}
-            }
+            describe_capacity(snapshot, key, &mut explanation);
             explanation
         })
         .collect()
+}
+
+impl ClusterExplanation {
+    fn add(&mut self, reason: &str) {
+        self.message = if self.message.is_empty() {
+            reason.to_owned()
+        } else {
+            format!("{}; {reason}", self.message)
+        };
+    }
+}
+
+/// Adds a cluster's prediction, and what lowers it.
+fn describe_capacity(snapshot: &Snapshot<'_>, key: &ClusterKey, explanation: &mut ClusterExplanation) {
+    let (capacity, inventory) = match (snapshot.predictions.get(key), snapshot.inventory) {
+        (Some(Ok(capacity)), Some(inventory)) => (capacity, inventory),
+        (Some(Err(message)), _) => {
+            explanation.add(&format!("{}: {message}", Plugin::Predictor.name()));
+            explanation.remedy = "check the cluster's predictor, or divide by weight".to_owned();
+            return;
+        }
+        (Some(Ok(_)) | None, _) => return,
+    };
+    let claims = snapshot.reserved.get(key).map_or(&[][..], Vec::as_slice);
+    let estimates = || {
+        inventory
+            .feeds
+            .iter()
+            .zip(capacity)
+            .filter_map(|(entry, it)| Some((entry, it.as_ref()?)))
+    };
+    for (entry, estimate) in estimates() {
+        let reserved =
+            reservations::displaced(&Footprint::of(entry), claims).saturating_add(estimate.pending);
+        explanation
+            .capacity
+            .insert(entry.feed.key(), estimate.room().saturating_sub(reserved));
+        let name = &entry.feed.name;
+        if let Some(note) = &estimate.note {
+            explanation.add(&format!("{name}: {note}"));
+        }
+        if let Some(pods) = estimate.pods.filter(|it| it.unschedulable > 0) {
+            explanation.add(&format!(
+                "{name}: {} pod(s) have been unschedulable for five minutes",
+                pods.unschedulable
+            ));
+        }
+        if estimate.pending > 0 {
+            explanation.add(&format!(
+                "{name}: pods that wait for a node may take the room of {}",
+                estimate.pending
+            ));
+        }
+    }
+    if !claims.is_empty() {
+        let claims = Vec::from_iter(
+            claims
+                .iter()
+                .map(|it| format!("{} replica(s) of {}", it.replicas, it.workload.subscription)),
+        );
+        explanation.add(&format!(
+            "capacity is reserved until the cluster reports {}",
+            examples(&claims)
+        ));
+    }
+    if estimates().any(|it| !it.1.is_extended) {
+        explanation.add(
+            "its predictor counts only nodes, and reports no quotas, anti-affinity or unschedulable pods",
+        );
+        if explanation.remedy.is_empty() {
+            "upgrade its agent, and use the built-in predictor".clone_into(&mut explanation.remedy);
+        }
+    }
 }
 
 fn describe(
@@ -103,7 +162,16 @@ fn describe(
                 explanation.remedy = taint_remedy(subscription, cluster);
             }
         }
+        Verdict::RejectedByRule(rules::Rejection { rule, error }) => {
+            explanation.verdict = "rejected";
+            explanation.message = match error {
+                None => format!("the rule {rule} is false"),
+                Some(error) => format!("the rule {rule} fails: {error}"),
+            };
+            explanation.remedy = "change what the rule reads; status.schedulerRules has its text".to_owned();
+        }
         Verdict::Feasible {
+            rule_errors,
             scores,
             total,
             chosen,
@@ -120,10 +188,39 @@ fn describe(
                     format!("it stays bound, although the cluster now has the taint {taint}");
             } else if !chosen && subscription.by_sub_group {
                 explanation.message =
-                    "the matching subgroups are filled by clusters with higher scores".to_owned();
+                    "the matching subgroups are filled by clusters that are bound or rank higher".to_owned();
                 explanation.remedy = "raise subGroupStrategy.minClusters".to_owned();
             }
+            if scores.iter().any(|it| it.name != Plugin::TaintToleration.name()) {
+                let scores = scores
+                    .iter()
+                    .map(|it| format!("{} {} × {}", it.name, it.score, it.weight));
+                explanation.add(&format!("scores: {}", Vec::from_iter(scores).join(", ")));
+            }
+            for (rule, error) in rule_errors {
+                explanation.add(&format!("the rule {rule} fails: {error}"));
+            }
+            describe_constraints(subscription, cluster, explanation);
         }
+    }
+}
+
+fn describe_constraints(
+    subscription: &Subscription,
+    cluster: &Cluster,
+    explanation: &mut ClusterExplanation,
+) {
+    let Some(constraints) = &subscription.constraints else {
+        return;
+    };
+    if let weight @ 1.. = constraints.preference(&cluster.labels) {
+        explanation.add(&format!("preferredClusters gives it the weight {weight}"));
+    }
+    if let Some(key) = constraints.missing_key(&cluster.labels) {
+        explanation.add(&format!(
+            "topologySpreadConstraints: it has no label {key}, so it gets no replicas"
+        ));
+        explanation.remedy = format!("tombolo clusters label {} {key}=VALUE", cluster.key.name);
     }
 }
 
@@ -330,7 +427,7 @@ mod tests {
         let clusters = ["a", "b"].map(|name| cluster(name, &json!({}), &json!([])));
         let clusters: Fleet = clusters.iter().filter_map(Cluster::from_value).collect();
         let predictions = BTreeMap::from([
-            (ClusterKey::new("ns", "a"), Ok(vec![Some(3)])),
+            (ClusterKey::new("ns", "a"), Ok(vec![Some(3.into())])),
             (ClusterKey::new("ns", "b"), Err("no answer".to_owned())),
         ]);
         let config = Config::default();

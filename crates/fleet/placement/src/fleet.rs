@@ -84,7 +84,7 @@ pub(crate) fn by_text(left: &ClusterKey, right: &ClusterKey) -> Ordering {
     text(left).cmp(text(right))
 }
 
-fn text(key: &ClusterKey) -> impl Iterator<Item = u8> {
+pub(crate) fn text(key: &ClusterKey) -> impl Iterator<Item = u8> {
     let ClusterKey { namespace, name } = key;
     namespace.bytes().chain([b'/']).chain(name.bytes())
 }
@@ -134,12 +134,16 @@ impl Fleet {
     }
 
     pub fn get(&self, key: &ClusterKey) -> Option<&Cluster> {
-        Some(self.cluster(self.by_key.slots[self.find(key).ok()?]))
+        Some(self.cluster(self.slot(key)?))
+    }
+
+    pub(crate) fn slot(&self, key: &ClusterKey) -> Option<Slot> {
+        Some(self.by_key.slots[self.find(key).ok()?])
     }
 
     /// Returns a shared reference to a cluster.
     pub fn get_shared(&self, key: &ClusterKey) -> Option<Arc<Cluster>> {
-        self.slots[self.by_key.slots[self.find(key).ok()?] as usize].clone()
+        self.slots[self.slot(key)? as usize].clone()
     }
 
     pub fn len(&self) -> usize {

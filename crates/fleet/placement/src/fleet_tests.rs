@@ -181,7 +181,7 @@ fn outcome(fleet: &Fleet, object: &Value, start: usize) -> (String, Option<Value
         return run(&snapshot);
     };
     let capacity = |key: &&ClusterKey| u32::try_from(key.namespace.len()).unwrap();
-    let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(capacity(key)), None]));
+    let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(capacity(key).into()), None]));
     run(&Snapshot {
         predictions: &requested.iter().map(prediction).collect(),
         ..snapshot

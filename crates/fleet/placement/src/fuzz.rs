@@ -4,22 +4,30 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::capacity::Requirements;
+use crate::capacity::{Namespace, Requirements};
 use crate::predict;
 use crate::{
-    Cluster, ClusterKey, Config, Decision, Fleet, Inventory, Snapshot, Subscription, decide, place,
-    status_patch,
+    ClusterKey, Config, Decision, Fleet, Inventory, Snapshot, Subscription, decide, place, status_patch,
 };
 
 /// Parses the input as a predictor's response, and as requirements that also serve as the node and the pod.
 pub fn fuzz_predict(bytes: &[u8]) {
-    if let Ok(capacity) = predict::parse_response(200, bytes) {
-        let body = predict::response_body(capacity).to_string();
-        assert_eq!(predict::parse_response(200, body.as_bytes()), Ok(capacity));
+    if let Ok(estimate) = predict::parse_response(200, bytes) {
+        let body = predict::response_body(&estimate).to_string();
+        assert_eq!(
+            predict::parse_response(200, body.as_bytes()).map(|it| it.room()),
+            Ok(estimate.room())
+        );
     }
     let value = serde_json::from_slice::<Value>(bytes).unwrap_or_default();
     if let Ok(requirements) = Requirements::from_value(&value) {
-        requirements.capacity([&value], [&value]);
+        let objects = std::slice::from_ref(&value);
+        let namespace = Namespace {
+            own_pods: objects,
+            quotas: objects,
+            limit_ranges: objects,
+        };
+        requirements.estimate([&value], [&value], &namespace, jiff::Timestamp::UNIX_EPOCH);
     }
 }
 
@@ -34,7 +42,7 @@ pub fn fuzz_place(bytes: &[u8]) {
     };
     let inventory = Inventory::from_value(part(1));
     let config = Config::parse(part(2)).unwrap_or_default();
-    let clusters: Fleet = parts.iter().skip(3).filter_map(Cluster::from_value).collect();
+    let clusters: Fleet = parts.iter().skip(3).filter_map(|it| config.cluster(it)).collect();
     let Some(profile) = config
         .profile(&subscription.scheduler_name)
         .or_else(|| config.profile("default"))
@@ -48,7 +56,7 @@ pub fn fuzz_place(bytes: &[u8]) {
         now: jiff::Timestamp::from_second(bytes.len() as i64).ok(),
         ..Snapshot::new(&subscription, &clusters, profile)
     };
-    let capacity: Vec<Option<u32>> = inventory.feeds.iter().map(|entry| entry.desired).collect();
+    let capacity = Vec::from_iter(inventory.feeds.iter().map(|entry| entry.desired.map(Into::into)));
     let predictions = if let Decision::Predict(requested) = decide(&snapshot).decision {
         let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(capacity.clone()));
         requested.iter().map(prediction).collect()

@@ -5,22 +5,23 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use fleet_api::apps::{
-    self, DividingType, DynamicDividingView, FeedInventory, FeedOrderView, SchedulingStrategy,
-};
+use fleet_api::apps::{self, DividingType, FeedInventory, FeedOrderView, SchedulingStrategy};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
 use fleet_api::teams::{Bounds, Tenancy};
 use fleet_api::view::unsigned;
-use fleet_api::{clusters, stateful};
-
+use fleet_api::{annotations, clusters, stateful};
+use jiff::Timestamp;
+use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
+use crate::constraints::Constraints;
 use crate::fleet::by_text;
 use crate::interner::KeyInterner;
 use crate::outage::Health;
 use crate::predict::Predictor;
+use crate::reported::Reported;
 use crate::taints::{Taint, Toleration};
 
 /// A ManagedCluster's namespace and name; its text form is what `status.bindingClusters` holds.
@@ -80,6 +81,8 @@ pub struct Cluster {
     pub predictor: Predictor,
     /// Whether it is ready, and since when.
     pub health: Health,
+    /// What rules read of it, if it was parsed by a [`crate::Config`] that has any.
+    pub variable: Option<Arc<Value>>,
 }
 
 impl Cluster {
@@ -108,6 +111,7 @@ impl Cluster {
             id: ManagedCluster::view(object).spec().cluster_id().to_owned(),
             predictor: Predictor::from_value(object),
             health: Health::from_value(object),
+            variable: None,
         })
     }
 }
@@ -163,6 +167,8 @@ pub struct InventoryFeed {
     pub desired: Option<u32>,
     /// The requirements of one replica, in the predictors' format.
     pub requirements: Value,
+    /// The labels and the priority class of its pods; see [`annotations::PODS`].
+    pub pods: Value,
     /// Whether the feed's replicas must not run in two clusters at once.
     pub stateful: bool,
 }
@@ -170,7 +176,10 @@ pub struct InventoryFeed {
 impl Inventory {
     pub fn from_value(object: &Value) -> Self {
         let feeds = FeedInventory::view(object).spec().feeds().iter();
+        let pods = meta::annotation(object, annotations::PODS).and_then(|it| serde_json::from_str(it).ok());
+        let pods: Value = pods.unwrap_or_default();
         let entry = |entry: FeedOrderView<'_>| InventoryFeed {
+            pods: pods[entry.feed().key()].clone(),
             stateful: stateful::is_stateful_feed(object, &entry.feed()),
             feed: entry.feed(),
             desired: unsigned(entry.desired_replicas()),
@@ -196,6 +205,12 @@ pub struct Bound {
     pub replicas: BTreeMap<String, Vec<i64>>,
     /// `specHash`.
     pub spec_hash: Option<u64>,
+    /// `weightsHash`: the weights that the shares belong to, if the shares do not show that.
+    pub weights_hash: Option<u64>,
+    /// `reservedUntil`.
+    pub reserved_until: Option<Timestamp>,
+    /// `schedulerRules`.
+    pub rules: Value,
     /// `desiredReleases`.
     pub desired_releases: Option<u64>,
     /// Whether the status is complete and well-formed, so that this value represents it exactly.
@@ -226,6 +241,9 @@ impl Bound {
             clusters: keys,
             replicas,
             spec_hash: unsigned(status.spec_hash()),
+            weights_hash: unsigned(status.weights_hash()),
+            reserved_until: status.reserved_until().and_then(|it| it.parse().ok()),
+            rules: status.scheduler_rules().json().clone(),
             desired_releases: unsigned(status.desired_releases()),
             exact,
         }
@@ -251,6 +269,10 @@ pub struct Subscription {
     pub scheduler_name: String,
     /// `spec.schedulingStrategy` and `spec.dividingScheduling.type`.
     pub strategy: Strategy,
+    /// `spec.dividingScheduling.dynamicDividing`, unless it is a plain `Spread`.
+    pub constraints: Option<Arc<Constraints>>,
+    /// Whether replicas that stay unschedulable move; see [`annotations::RESCHEDULE`].
+    pub reschedules: bool,
     /// `spec.schedulingBySubGroup`.
     pub by_sub_group: bool,
     /// `spec.priority`, 0 if absent; larger goes first.
@@ -269,6 +291,10 @@ pub struct Subscription {
     pub paused: Vec<String>,
     /// The binding in its status.
     pub bound: Bound,
+    /// The replica counts in its status, under dynamic dividing.
+    pub reported: Reported,
+    /// What rules read of it, if it was parsed by a [`crate::Config`] whose rules do.
+    pub variable: Option<Arc<Value>>,
     /// Its Team, once [`Self::confine`] has narrowed the subscribers to it.
     pub team: Option<Arc<Bounds>>,
 }
@@ -279,9 +305,9 @@ pub enum InvalidSubscription {
     /// A subscriber's selector is malformed.
     #[error("spec.subscribers[{index}].clusterAffinity: {problem}")]
     Affinity { index: usize, problem: String },
-    /// A field that exists in the API but is not implemented.
-    #[error("{field}: is not supported: remove it")]
-    Unsupported { field: String },
+    /// Another field is invalid.
+    #[error("{field}: {problem}")]
+    Field { field: String, problem: String },
     /// An unknown value for the strategy or the dividing type.
     #[error("{field}: unsupported value \"{value}\"")]
     UnsupportedValue { field: &'static str, value: String },
@@ -311,11 +337,20 @@ impl Subscription {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let subscribers = spec.subscribers().iter().enumerate();
         let subscribers = subscribers.map(|(index, value)| subscriber(index, value));
+        let strategy = strategy(spec)?;
+        let is_dynamic = strategy == Strategy::DynamicDividing;
+        let constraints =
+            is_dynamic.then(|| Constraints::parse(spec.dividing_scheduling().dynamic_dividing()));
+        let reported = is_dynamic.then(|| Reported::new(apps::Subscription::view(object).status()));
         Ok(Self {
+            constraints: constraints.transpose()?.flatten().map(Arc::new),
+            reschedules: reschedules(object, strategy)?,
+            reported: reported.unwrap_or_default(),
+            variable: None,
             namespace: text(&metadata["namespace"]),
             name: text(&metadata["name"]),
             scheduler_name: spec.scheduler_name().unwrap_or_default().to_owned(),
-            strategy: strategy(spec)?,
+            strategy,
             by_sub_group: spec.scheduling_by_sub_group().unwrap_or(false),
             priority: spec.priority().and_then(|n| i32::try_from(n).ok()).unwrap_or(0),
             subscribers: subscribers.collect::<Result<_, _>>()?,
@@ -383,6 +418,10 @@ impl Subscription {
             spec_hash,
             deleting: _,
             bound: _,
+            reported: _,
+            constraints,
+            reschedules,
+            variable,
             team,
             paused,
         } = self;
@@ -394,6 +433,9 @@ impl Subscription {
             && *subscribers == other.subscribers
             && *tolerations == other.tolerations
             && *feeds == other.feeds
+            && *constraints == other.constraints
+            && *reschedules == other.reschedules
+            && *variable == other.variable
             && *team == other.team
             && *paused == other.paused
     }
@@ -435,7 +477,7 @@ fn strategy(spec: apps::SubscriptionSpecView<'_>) -> Result<Strategy, InvalidSub
     refuse("spec.dividingScheduling.type", dividing.r#type().unknown())?;
     match dividing.r#type().known() {
         Some(DividingType::Static) | None => Ok(Strategy::StaticDividing),
-        Some(DividingType::Dynamic) => dynamic(dividing.dynamic_dividing()),
+        Some(DividingType::Dynamic) => Ok(Strategy::DynamicDividing),
     }
 }
 
@@ -447,27 +489,15 @@ fn refuse(field: &'static str, unsupported: Option<&str>) -> Result<(), InvalidS
     })
 }
 
-/// Rejects `Binpack` and the other dynamic dividing fields that Clusternet's scheduler never implemented, because
-/// silently treating them as plain `Spread` would mislead the user.
-fn dynamic(details: DynamicDividingView<'_>) -> Result<Strategy, InvalidSubscription> {
-    const PATH: &str = "spec.dividingScheduling.dynamicDividing";
-    let strategy = Some(details.strategy().as_str()).filter(|it| !matches!(*it, "" | "Spread"));
-    refuse("spec.dividingScheduling.dynamicDividing.strategy", strategy)?;
-    let ignored = [
-        (
-            "topologySpreadConstraints",
-            !details.topology_spread_constraints().is_empty(),
-        ),
-        ("preferredClusters", !details.preferred_clusters().is_empty()),
-        ("minClusters", details.min_clusters().is_some()),
-        ("maxClusters", details.max_clusters().is_some()),
-    ];
-    match ignored.iter().find(|(_, is_set)| *is_set) {
-        Some((field, _)) => Err(InvalidSubscription::Unsupported {
-            field: format!("{PATH}.{field}"),
-        }),
-        None => Ok(Strategy::DynamicDividing),
-    }
+fn reschedules(object: &Value, strategy: Strategy) -> Result<bool, InvalidSubscription> {
+    let problem = match meta::annotation(object, annotations::RESCHEDULE) {
+        None | Some("false") => return Ok(false),
+        Some("true") if strategy == Strategy::DynamicDividing => return Ok(true),
+        Some("true") => "needs spec.dividingScheduling.type Dynamic".to_owned(),
+        Some(other) => format!("{other:?} is neither \"true\" nor \"false\""),
+    };
+    let field = format!("annotation {}", annotations::RESCHEDULE);
+    Err(InvalidSubscription::Field { field, problem })
 }
 
 #[cfg(test)]
@@ -584,27 +614,42 @@ mod tests {
         let dividing = |details: Value| json!({"spec": {"schedulingStrategy": "Dividing", "dividingScheduling": details}});
         let dynamic = Subscription::from_value(&dividing(json!({"type": "Dynamic"}))).unwrap();
         assert_eq!(dynamic.strategy, Strategy::DynamicDividing);
-        let bad = dividing(json!({"type": "Dynamic", "dynamicDividing": {"strategy": "Binpack"}}));
-        assert_eq!(
-            Subscription::from_value(&bad).unwrap_err().to_string(),
-            "spec.dividingScheduling.dynamicDividing.strategy: unsupported value \"Binpack\""
-        );
-        for (field, value) in [
-            ("topologySpreadConstraints", json!([{"maxSkew": 1}])),
-            ("preferredClusters", json!([{"weight": 1}])),
-            ("minClusters", json!(1)),
-            ("maxClusters", json!(2)),
+        let zones = json!([{"topologyKey": "zone", "maxSkew": 1}]);
+        for (details, expected) in [
+            (
+                json!({"strategy": "Pack"}),
+                "strategy: unsupported value \"Pack\"",
+            ),
+            (
+                json!({"minClusters": 3, "maxClusters": 2}),
+                "minClusters: 3 is more than maxClusters, 2",
+            ),
+            (json!({"maxClusters": 0}), "maxClusters: 0 is less than 1"),
+            (
+                json!({"preferredClusters": [{"weight": 1, "preference": {}}]}),
+                "preferredClusters[0].preference.matchExpressions: must not be empty",
+            ),
+            (
+                json!({"topologySpreadConstraints": [{"topologyKey": "zone", "maxSkew": 0}]}),
+                "topologySpreadConstraints[0].maxSkew: 0 is less than 1",
+            ),
+            (
+                json!({"strategy": "Binpack", "topologySpreadConstraints": zones}),
+                "topologySpreadConstraints: needs the strategy Spread, not Binpack",
+            ),
         ] {
-            let given =
-                dividing(json!({"type": "Dynamic", "dynamicDividing": {"strategy": "Spread", field: value}}));
+            let given = dividing(json!({"type": "Dynamic", "dynamicDividing": details}));
             assert_eq!(
                 Subscription::from_value(&given).unwrap_err().to_string(),
-                format!("spec.dividingScheduling.dynamicDividing.{field}: is not supported: remove it")
+                format!("spec.dividingScheduling.dynamicDividing.{expected}")
             );
         }
         let empty =
             json!({"type": "Dynamic", "dynamicDividing": {"strategy": "Spread", "preferredClusters": []}});
         let empty = Subscription::from_value(&dividing(empty)).unwrap();
-        assert_eq!(empty.strategy, Strategy::DynamicDividing);
+        assert_eq!(
+            (empty.strategy, empty.constraints),
+            (Strategy::DynamicDividing, None)
+        );
     }
 }

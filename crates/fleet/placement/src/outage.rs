@@ -370,6 +370,15 @@ impl<'a> Outages<'a> {
         matches!(self.state(key), Some(ClusterState::Lost { .. }))
     }
 
+    pub(crate) fn is_affected(&self, key: &ClusterKey) -> bool {
+        self.states.contains_key(key)
+    }
+
+    /// Returns whether replicas may be moved out of a cluster for another reason than its readiness.
+    pub(crate) fn can_give(&self, key: &ClusterKey) -> bool {
+        self.can_take(key) || self.state(key) == Some(ClusterState::Held(HoldReason::Cordoned))
+    }
+
     /// Returns whether a cluster can be given more replicas.
     pub(crate) fn can_take(&self, key: &ClusterKey) -> bool {
         match self.state(key) {

@@ -182,7 +182,7 @@ fn decide(
         .collect();
     let inventory = leak(Inventory::from_value(&json!({"spec": {"feeds": feeds}})));
     let clusters: &Fleet = leak(clusters.map(|it| Cluster::from_value(&it).unwrap()).collect());
-    let capacity: Prediction = Ok(inventory.feeds.iter().map(|_| Some(100)).collect());
+    let capacity: Prediction = Ok(inventory.feeds.iter().map(|_| Some(100.into())).collect());
     let predictions = clusters
         .iter()
         .map(|it| (it.key.clone(), capacity.clone()))

@@ -8,6 +8,7 @@ use crate::bind::status_patch;
 use crate::config::Config;
 use crate::decision::Tolerance;
 use crate::fleet::Fleet;
+use crate::model::Subscription;
 
 /// Parses `name label=value … !key=value:Effect …` into a cluster in the namespace `ns-<name>`.
 fn cluster(text: &str) -> Cluster {
@@ -455,7 +456,7 @@ impl DynamicFleet {
             Decision::Predict(requested) => {
                 let prediction = |key: &&ClusterKey| {
                     let capacity =
-                        self.capacity[key.name.as_str()].map(|capacity| vec![Some(capacity), None]);
+                        self.capacity[key.name.as_str()].map(|capacity| vec![Some(capacity.into()), None]);
                     (ClusterKey::clone(key), capacity.map_err(str::to_owned))
                 };
                 place(&Snapshot {

@@ -1,10 +1,14 @@
 //! The Predictor plugin, which estimates how many more replicas of each feed fit in a cluster.
 //!
 //! This module builds requests and parses responses, and the scheduler sends them. The protocol is Clusternet's (`POST
-//! /replicas/predict`), so existing external predictors work unchanged.
+//! /replicas/predict`), so existing external predictors work unchanged. Requests and responses have further
+//! fields, which the other side may ignore.
 
 use fleet_api::clusters::ManagedCluster;
 use serde_json::{Value, json};
+
+use crate::model::{Inventory, InventoryFeed, Subscription};
+use crate::workload::PodCounts;
 
 /// The path below a predictor's address.
 pub const PATH: &str = "/replicas/predict";
@@ -15,8 +19,43 @@ const DEFAULT_KEY: &str = "default";
 /// The maximum length of untrusted text in an error.
 const MAX_QUOTE_LENGTH: usize = 200;
 
-/// How many more replicas of each inventory feed fit, or `None` for a feed that was not queried.
-pub type Capacity = Vec<Option<u32>>;
+/// A predictor's answer for one feed.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Estimate {
+    /// How many more replicas fit.
+    pub replicas: u32,
+    /// How many of those may lose their place to pods that the cluster is about to schedule.
+    pub pending: u32,
+    /// Whether the predictor knows quotas and anti-affinity.
+    pub is_extended: bool,
+    /// What limits the figure other than the nodes, or what could not be counted.
+    pub note: Option<String>,
+    /// The workload's pods, if the request named it.
+    pub pods: Option<PodCounts>,
+}
+
+impl From<u32> for Estimate {
+    fn from(replicas: u32) -> Self {
+        Self {
+            replicas,
+            ..Self::default()
+        }
+    }
+}
+
+impl Estimate {
+    /// Returns how many more replicas to place. Unschedulable ones prove that there is a limit the predictor does not see.
+    pub fn room(&self) -> u32 {
+        if self.pods.is_some_and(|it| it.unschedulable > 0) {
+            0
+        } else {
+            self.replicas
+        }
+    }
+}
+
+/// The estimate for each inventory feed, or `None` for a feed that was not queried.
+pub type Capacity = Vec<Option<Estimate>>;
 
 /// A cluster's predicted capacity, or a human-readable error.
 pub type Prediction = Result<Capacity, String>;
@@ -75,8 +114,33 @@ fn is_safe_url((scheme, rest): (&str, &str)) -> bool {
         && rest.split('/').all(|segment| !matches!(segment, "." | ".."))
 }
 
-/// Returns the prediction request for one feed.
-pub fn request_body(requirements: &Value) -> Value {
+/// Returns whether a feed's unschedulable replicas move. A Job's share cannot change.
+pub(crate) fn is_rescheduled(subscription: &Subscription, entry: &InventoryFeed) -> bool {
+    subscription.reschedules && !entry.feed.api_version.starts_with("batch/")
+}
+
+/// Returns the request for each feed, or `None` for one that is not divided.
+pub fn requests(subscription: &Subscription, inventory: &Inventory) -> Vec<Option<Vec<u8>>> {
+    let request = |entry: &InventoryFeed| {
+        entry.desired?;
+        let mut body = request_body(&entry.requirements);
+        body["namespace"] = json!(entry.feed.namespace);
+        for field in ["labels", "priorityClassName"]
+            .into_iter()
+            .filter(|it| !entry.pods[it].is_null())
+        {
+            body[field] = entry.pods[field].clone();
+        }
+        if is_rescheduled(subscription, entry) {
+            body["workload"] = json!(entry.feed.name);
+        }
+        Some(body.to_string().into_bytes())
+    };
+    inventory.feeds.iter().map(request).collect()
+}
+
+/// Returns Clusternet's part of a request.
+fn request_body(requirements: &Value) -> Value {
     let part = |field: &str, default: Value| {
         let given = &requirements[field];
         if given.is_null() { default } else { given.clone() }
@@ -87,42 +151,70 @@ pub fn request_body(requirements: &Value) -> Value {
     })
 }
 
+/// Shortens a member's text and removes its control characters, because it ends up in events and on terminals.
+pub(crate) fn quote(text: &str) -> String {
+    let plain = |c: char| if c.is_control() { ' ' } else { c };
+    text.trim().chars().take(MAX_QUOTE_LENGTH).map(plain).collect()
+}
+
 /// Parses a predictor's response.
 ///
 /// # Errors
 /// A human-readable reason why the response is invalid.
-pub fn parse_response(status: u16, body: &[u8]) -> Result<u32, String> {
-    let quote = || {
-        let text = String::from_utf8_lossy(body);
-        // The text ends up in events and on terminals.
-        let plain = |c: char| if c.is_control() { ' ' } else { c };
-        text.trim()
-            .chars()
-            .take(MAX_QUOTE_LENGTH)
-            .map(plain)
-            .collect::<String>()
-    };
+pub fn parse_response(status: u16, body: &[u8]) -> Result<Estimate, String> {
+    let quoted = || quote(&String::from_utf8_lossy(body));
     if status != 200 {
-        return Err(format!("its predictor returned {status}: {}", quote()));
+        return Err(format!("its predictor returned {status}: {}", quoted()));
     }
     let value: Value = serde_json::from_slice(body).unwrap_or_default();
-    let capacity = value["replicas"][DEFAULT_KEY].as_i64();
-    let capacity =
-        capacity.ok_or_else(|| format!("its predictor's response has no replica count: {}", quote()))?;
-    Ok(u32::try_from(capacity.max(0)).unwrap_or(u32::MAX))
+    let count = |value: &Value| Some(u32::try_from(value.as_i64()?.max(0)).unwrap_or(u32::MAX));
+    let replicas = count(&value["replicas"][DEFAULT_KEY]);
+    let replicas =
+        replicas.ok_or_else(|| format!("its predictor's response has no replica count: {}", quoted()))?;
+    let (details, pending) = (
+        &value["details"],
+        count(&value["details"]["pending"]).unwrap_or(0),
+    );
+    let pods = count(&details["scheduled"]).zip(count(&details["unschedulable"]));
+    Ok(Estimate {
+        replicas: replicas.saturating_add(pending),
+        pending,
+        is_extended: details.is_object(),
+        note: details["note"].as_str().map(quote),
+        pods: pods.map(|(scheduled, unschedulable)| PodCounts {
+            scheduled,
+            unschedulable,
+        }),
+    })
 }
 
-/// Returns the response of the built-in predictor.
-pub fn response_body(capacity: u32) -> Value {
-    json!({"replicas": {DEFAULT_KEY: capacity}})
+/// Returns the response of the built-in predictor. Its count is safe for a scheduler that ignores the details.
+pub fn response_body(estimate: &Estimate) -> Value {
+    let mut body = json!({"replicas": {DEFAULT_KEY: estimate.replicas - estimate.pending}});
+    if estimate.is_extended {
+        body["details"] = json!({
+            "pending": estimate.pending, "note": estimate.note,
+            "scheduled": estimate.pods.map(|it| it.scheduled), "unschedulable": estimate.pods.map(|it| it.unschedulable),
+        });
+    }
+    body
 }
 
 /// Merges two predictions by taking each feed's minimum. A feed is unknown if either has `None` for it, and entries
 /// beyond the shorter list are taken from the longer one.
-pub fn merge(a: &[Option<u32>], b: &[Option<u32>]) -> Capacity {
+pub fn merge(a: &[Option<Estimate>], b: &[Option<Estimate>]) -> Capacity {
     let (long, short) = if a.len() < b.len() { (b, a) } else { (a, b) };
-    let both = long.iter().zip(short).map(|(a, b)| Some((*a)?.min((*b)?)));
-    both.chain(long[short.len()..].iter().copied()).collect()
+    let both = long.iter().zip(short).map(|(a, b)| {
+        let (a, b) = (a.as_ref()?, b.as_ref()?);
+        let least = if b.replicas < a.replicas { b } else { a };
+        Some(Estimate {
+            pending: least.replicas - (a.replicas - a.pending).min(b.replicas - b.pending),
+            is_extended: a.is_extended || b.is_extended,
+            pods: a.pods.or(b.pods),
+            ..least.clone()
+        })
+    });
+    both.chain(long[short.len()..].iter().cloned()).collect()
 }
 
 #[cfg(test)]
@@ -131,7 +223,9 @@ mod tests {
 
     /// Parses `5 _ 3`.
     fn capacity(text: &str) -> Capacity {
-        text.split_whitespace().map(|word| word.parse().ok()).collect()
+        text.split_whitespace()
+            .map(|word| word.parse::<u32>().ok().map(Estimate::from))
+            .collect()
     }
 
     #[test]
@@ -247,16 +341,26 @@ mod tests {
                 Err("its predictor returned 500: {\"replicas\": {\"default\": 7}}"),
             ),
         ] {
-            let expected = expected.map_err(str::to_owned);
+            let expected = expected.map(Estimate::from).map_err(str::to_owned);
             assert_eq!(
                 parse_response(status, body.as_bytes()),
                 expected,
                 "{status} {body}"
             );
         }
-        assert_eq!(
-            parse_response(200, response_body(4).to_string().as_bytes()),
-            Ok(4)
-        );
+        let pods = Some(PodCounts {
+            scheduled: 2,
+            unschedulable: 1,
+        });
+        let estimate = Estimate {
+            replicas: 4,
+            pending: 3,
+            is_extended: true,
+            note: Some("a quota".to_owned()),
+            pods,
+        };
+        let body = response_body(&estimate);
+        assert_eq!(body["replicas"], json!({"default": 1}));
+        assert_eq!(parse_response(200, body.to_string().as_bytes()), Ok(estimate));
     }
 }

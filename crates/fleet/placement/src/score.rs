@@ -11,6 +11,21 @@ pub fn normalize_reversed(raw: &[i64]) -> Vec<i64> {
     raw.iter().map(|score| MAX_SCORE - scale(*score, max)).collect()
 }
 
+/// Scales so that the least score becomes 0 and the greatest 100. If all are equal they become 100. A missing one is 0.
+#[expect(clippy::cast_possible_truncation, reason = "the value is from 0 to 100")]
+pub fn normalize_range(raw: &[Option<f64>]) -> Vec<i64> {
+    let known = || raw.iter().flatten().copied();
+    let (min, max) = (known().fold(f64::MAX, f64::min), known().fold(f64::MIN, f64::max));
+    let scale = |score: f64| {
+        if max > min {
+            ((score - min) / (max - min) * 100.0).round() as i64
+        } else {
+            MAX_SCORE
+        }
+    };
+    raw.iter().map(|it| it.map_or(0, scale)).collect()
+}
+
 fn scale(score: i64, max: i64) -> i64 {
     let scaled = i128::from(MAX_SCORE) * i128::from(score) / i128::from(max);
     i64::try_from(scaled).expect("a score is at most the largest, so the scaled one is at most 100")

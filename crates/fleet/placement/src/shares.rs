@@ -32,6 +32,30 @@ impl<'a> Shares<'a> {
         self.replicas.get(feed).map(Vec::as_slice)
     }
 
+    /// Returns a feed's replicas in cluster order. The list is empty if the feed is not divided.
+    pub fn replicas(&self, feed: &str) -> Vec<u32> {
+        let number = |n: &i64| u32::try_from(*n).unwrap_or(0);
+        self.get(feed).into_iter().flatten().map(number).collect()
+    }
+
+    /// Returns a cluster's replicas of a feed.
+    pub fn share(&self, feed: &str, cluster: &ClusterKey) -> u32 {
+        let position = self.clusters.iter().position(|it| *it == cluster);
+        let share = position.and_then(|it| self.get(feed)?.get(it));
+        share.and_then(|it| u32::try_from(*it).ok()).unwrap_or(0)
+    }
+
+    /// Returns the clusters that have replicas, with their number across all feeds.
+    pub fn used(&self) -> BTreeMap<&'a ClusterKey, i64> {
+        let total = |index: usize| self.replicas.values().filter_map(|it| it.get(index)).sum::<i64>();
+        let totals = self
+            .clusters
+            .iter()
+            .enumerate()
+            .map(|(index, key)| (*key, total(index)));
+        totals.filter(|it| it.1 > 0).collect()
+    }
+
     /// Returns a feed's replicas across all clusters.
     pub fn total(&self, feed: &str) -> i64 {
         self.get(feed).into_iter().flatten().sum()

@@ -13,8 +13,7 @@ use serde_json::{Value, json};
 
 use crate::conditions;
 
-/// A Subscription whose status is reduced to the last binding and the scheduler's conditions, so that other status
-/// writes cause no change.
+/// A Subscription whose status is reduced to what the scheduler reads, so that other status writes cause no change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CachedSubscription {
     pub(crate) uid: String,
@@ -31,7 +30,11 @@ pub(crate) struct CachedSubscription {
 }
 
 impl CachedSubscription {
-    pub(crate) fn from_value(object: &Value, interner: &Mutex<KeyInterner>) -> Self {
+    pub(crate) fn from_value(
+        object: &Value,
+        config: &placement::Config,
+        interner: &Mutex<KeyInterner>,
+    ) -> Self {
         Self {
             uid: meta::uid(object).to_owned(),
             generation: object["metadata"]["generation"].as_i64().unwrap_or(0),
@@ -47,7 +50,7 @@ impl CachedSubscription {
             is_frozen: change_set::is_frozen(object),
             settle: settle::requested(object),
             conditions: conditions::owned(object),
-            parsed: Subscription::from_value_interned(object, &mut interner.locked()),
+            parsed: config.subscription(object, &mut interner.locked()),
         }
     }
 

@@ -5,7 +5,7 @@ use fleet_api::reasons;
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use placement::outage::{FROZEN, IDLE};
-use placement::{Decision, InvalidSubscription, Report};
+use placement::{Decision, InvalidSubscription, Obstacle, Report};
 use serde_json::{Value, json};
 
 /// The maximum length of a condition's message, in bytes.
@@ -23,22 +23,38 @@ pub(crate) fn owned(object: &Value) -> Vec<Value> {
 pub(crate) fn desired(
     current: &[Value],
     decision: &Decision<'_>,
+    obstacles: &[Obstacle],
     fail_over: Option<&Report>,
     now: Timestamp,
 ) -> Vec<Value> {
     let mut all = Vec::new();
     let unmet = |kind, reason, message| condition(kind, false, reason, message, now);
+    let with_obstacles = |first: String| {
+        Vec::from_iter(
+            [first]
+                .into_iter()
+                .chain(obstacles.iter().map(Obstacle::to_string)),
+        )
+        .join("; ")
+    };
     match decision {
+        Decision::Bind { .. } if let Some((reason, message)) = shortfall(decision, obstacles) => {
+            all.push(unmet(reasons::SCHEDULED_CONDITION, reason, message));
+        }
         Decision::Bind {
             binding,
             is_undivided,
             ..
         } => {
-            let bound = format!("bound to {} cluster(s)", binding.clusters().len());
+            let bound = with_obstacles(format!("bound to {} cluster(s)", binding.clusters().len()));
             let mut scheduled = condition(
                 reasons::SCHEDULED_CONDITION,
                 true,
-                reasons::SCHEDULED,
+                if obstacles.is_empty() {
+                    reasons::SCHEDULED
+                } else {
+                    reasons::RULE_FAILED
+                },
                 bound.clone(),
                 now,
             );
@@ -52,7 +68,7 @@ pub(crate) fn desired(
             all.push(unmet(
                 reasons::SCHEDULED_CONDITION,
                 reasons::UNSCHEDULABLE,
-                error.to_string(),
+                with_obstacles(error.to_string()),
             ));
         }
         Decision::Failed(failure) => {
@@ -74,6 +90,41 @@ pub(crate) fn desired(
     }
     all.extend(fail_over_condition(current, fail_over, now));
     all
+}
+
+/// Returns the reason and the message if a binding lacks capacity.
+pub(crate) fn shortfall(decision: &Decision<'_>, obstacles: &[Obstacle]) -> Option<(&'static str, String)> {
+    let Decision::Bind { unscheduled, .. } = decision else {
+        return None;
+    };
+    if unscheduled.is_empty()
+        && obstacles
+            .iter()
+            .all(|it| matches!(it, Obstacle::RuleFailed { .. }))
+    {
+        return None;
+    }
+    let missing = Vec::from_iter(
+        unscheduled
+            .iter()
+            .map(|(feed, n)| format!("{n} replica(s) of {feed}")),
+    );
+    let missing =
+        (!missing.is_empty()).then(|| format!("no cluster has capacity for {}", missing.join(", ")));
+    let parts = Vec::from_iter(
+        missing
+            .into_iter()
+            .chain(obstacles.iter().map(Obstacle::to_string)),
+    );
+    let is_reserved = obstacles.contains(&Obstacle::Reserved);
+    Some((
+        if is_reserved {
+            reasons::CAPACITY_RESERVED
+        } else {
+            reasons::INSUFFICIENT_CAPACITY
+        },
+        parts.join("; "),
+    ))
 }
 
 /// Returns the `FailOver` condition for a report. An idle report only updates an existing condition.
@@ -218,6 +269,7 @@ mod tests {
         let desired = desired(
             &owned(object),
             decision,
+            &[],
             fail_over,
             Timestamp::from_second(now).unwrap(),
         );
@@ -278,6 +330,7 @@ mod tests {
             &desired(
                 &owned(&object),
                 &bind(),
+                &[],
                 Some(&report("Off")),
                 Timestamp::UNIX_EPOCH,
             ),
@@ -344,7 +397,7 @@ mod tests {
             unscheduled: std::collections::BTreeMap::new(),
             is_undivided: true,
         };
-        let conditions = desired(&[], &undivided, None, Timestamp::UNIX_EPOCH);
+        let conditions = desired(&[], &undivided, &[], None, Timestamp::UNIX_EPOCH);
         assert_eq!(conditions[0]["status"], "True");
         let expected = format!("bound to 0 cluster(s); {UNDIVIDED_MESSAGE}");
         assert_eq!(conditions[0]["message"], expected);
@@ -356,7 +409,7 @@ mod tests {
             message: "ä".repeat(MESSAGE_LIMIT),
             ..report("Moved")
         };
-        let conditions = desired(&[], &bind(), Some(&long), Timestamp::UNIX_EPOCH);
+        let conditions = desired(&[], &bind(), &[], Some(&long), Timestamp::UNIX_EPOCH);
         assert_eq!(conditions[1]["message"].as_str().unwrap().len(), MESSAGE_LIMIT);
     }
 }

@@ -1,7 +1,6 @@
 //! The scheduler's main loop: watches, decides and binds.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,19 +8,21 @@ use clock::Env;
 use clock::debounce::{Debouncer, Window};
 use fleet_api::{apps, clusters, names, reasons};
 use futures::future::BoxFuture;
-use jiff::Timestamp;
 use k8s_client::{
     Cache, CacheOptions, Change, Changes, Client, Elector, Error, EventType, ObjectKey, Recorder,
 };
 use placement::queue::{Item, Queue};
+use placement::reservations::{Reservations, Reserved};
+use placement::rules::RuleCache;
 use placement::{
-    Binding, Cluster, ClusterKey, Decision, Fleet, Inventory, KeyInterner, Placement, Prediction, Snapshot,
-    Subscription, UNDIVIDED_MESSAGE, decide, outage, prune_binding,
+    Binding, ClusterKey, Fleet, Inventory, KeyInterner, Prediction, Snapshot, Strategy, Subscription, decide,
+    predict, prune_binding,
 };
 use runtime::{CancellationToken, Chain};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::action::{self, Action, StatusUpdate};
 use crate::cached::CachedSubscription;
 use crate::conditions;
 use crate::config::Config;
@@ -32,7 +33,6 @@ use crate::requeue::{CachedCluster, SelectorIndex};
 use crate::status_writer::{Bind, StatusWriter, Write, WriteResult};
 use crate::teams::Teams;
 
-const CAPACITY_RETRY: Duration = Duration::from_secs(30);
 /// From this many bound clusters on, a Subscription takes up new clusters in batches, because each binding rewrites all.
 const BATCH_FROM_CLUSTERS: u32 = 100;
 const BATCH_DELAY_PER_CLUSTER: Duration = Duration::from_millis(2);
@@ -91,6 +91,9 @@ struct Scheduler<'a> {
     known: BTreeMap<ObjectKey, Arc<CachedSubscription>>,
     selector_index: SelectorIndex<ObjectKey>,
     fleet: Fleet,
+    reservations: Reservations,
+    /// By Subscription or, if its profile's rules do not read it, by the profile's name without a namespace.
+    rule_caches: BTreeMap<ObjectKey, RuleCache>,
     predictions: PredictionTasks,
     writes: StatusWriter,
     predictors: SharedPredictors,
@@ -122,7 +125,10 @@ impl<'a> Scheduler<'a> {
     fn start(config: &'a Config, client: &'a Client, env: &Env) -> Self {
         let predictors = Arc::new(Predictors::new(client, config.direct_access.clone()));
         let interner = Mutex::<KeyInterner>::default();
-        let project = move |object: &Value| CachedSubscription::from_value(object, &interner);
+        let [for_subscriptions, for_clusters] = [(); 2].map(|()| config.placement.clone());
+        let project =
+            move |object: &Value| CachedSubscription::from_value(object, &for_subscriptions, &interner);
+        let cluster = move |object: &Value| CachedCluster::from_value(object, &for_clusters);
         Self {
             config,
             recorder: Recorder::start(client.clone(), env.clone(), names::SCHEDULER),
@@ -133,12 +139,14 @@ impl<'a> Scheduler<'a> {
             debouncer: Debouncer::default(),
             decisions: 0,
             subscriptions: Informer::start(client, apps::SUBSCRIPTIONS, project),
-            clusters: Informer::start(client, clusters::MANAGED_CLUSTERS, CachedCluster::from_value),
+            clusters: Informer::start(client, clusters::MANAGED_CLUSTERS, cluster),
             inventories: Informer::start(client, apps::FEED_INVENTORIES, Inventory::from_value),
             teams: Teams::start(client),
             known: BTreeMap::new(),
             selector_index: SelectorIndex::default(),
             fleet: Fleet::default(),
+            reservations: Reservations::default(),
+            rule_caches: BTreeMap::new(),
             predictions: PredictionTasks::new(predictors.clone(), config.metrics.clone()),
             writes: StatusWriter::new(client.clone()),
             predictors,
@@ -155,6 +163,7 @@ impl<'a> Scheduler<'a> {
             while let Some(round) = self.predictions.try_next() {
                 self.resume(round);
             }
+            self.reservations.compact(|| self.predictions.oldest());
             let now = self.now();
             while let Some(key) = self.debouncer.pop(now) {
                 if let Some(known) = self.known.get(&key)
@@ -250,6 +259,9 @@ impl<'a> Scheduler<'a> {
         }
         match &new.parsed {
             Ok(_) => {
+                if !self.writes.is_writing(&key) {
+                    self.observe_reservation(&key, &new);
+                }
                 self.track(key.clone(), new);
                 if spec_changed {
                     self.enqueue_edit(key);
@@ -265,6 +277,16 @@ impl<'a> Scheduler<'a> {
                 }
                 self.known.insert(key, new);
             }
+        }
+    }
+
+    /// Updates a Subscription's reservation from its status, which must be newer than its last write.
+    fn observe_reservation(&mut self, key: &ObjectKey, cached: &CachedSubscription) {
+        if let Ok(subscription) = &cached.parsed
+            && let Some(inventory) = self.inventory_of(key)
+        {
+            self.reservations
+                .observe((subscription, &inventory), &self.fleet, self.env.now());
         }
     }
 
@@ -327,6 +349,8 @@ impl<'a> Scheduler<'a> {
             self.unindex(key, old);
         }
         self.predictions.cancel(key);
+        self.reservations.release(&key.to_string());
+        self.rule_caches.remove(key);
     }
 
     fn cluster_changed(&mut self, change: &Change<Option<CachedCluster>>) {
@@ -393,6 +417,7 @@ impl<'a> Scheduler<'a> {
             item,
             started: self.now(),
             sample_start: self.decisions,
+            reservations: self.reservations.version(),
         };
         self.decide(cycle, inventory, BTreeMap::new());
     }
@@ -447,69 +472,72 @@ impl<'a> Scheduler<'a> {
             return;
         };
         let now = self.env.now();
+        let reserved = if predictions.is_empty() {
+            Reserved::new()
+        } else {
+            self.reservations.since(cycle.reservations, now)
+        };
+        let rule_cache = (!profile.rules.is_empty()).then(|| {
+            let shared = || ObjectKey::new("", &*profile.scheduler_name);
+            let key = if profile.rules.reads_subscription() {
+                cycle.item.key.clone()
+            } else {
+                shared()
+            };
+            &*self.rule_caches.entry(key).or_default()
+        });
         let snapshot = Snapshot {
             inventory: inventory.as_deref(),
             percentage_to_score: self.config.placement.percentage_to_score,
             start: cycle.sample_start,
             predictions: &predictions,
+            reserved: &reserved,
+            rule_cache,
             tolerance: self.config.tolerance(),
             now: Some(now),
             fail_over: self.config.fail_over,
             ..Snapshot::new(subscription, &self.fleet, profile)
         };
-        let bind = |binding: &Binding<'_>| {
-            let patch = binding.patch(&subscription.bound)?;
-            Some(Bind {
-                patch: with_uid(patch, &cached.uid),
-                count: binding.clusters().len(),
-                note: assigned_message(&cycle.item.key, binding.clusters()),
-            })
-        };
-        let delay_until = |until: Timestamp| Duration::try_from(until.duration_since(now)).ok();
-        if cached.is_frozen {
-            let current = &cached.conditions;
-            let (report, delay) = outage::frozen_report(&snapshot).unzip();
-            let report = report.map(|report| conditions::while_frozen(current, report));
-            let update = StatusUpdate {
-                conditions: Vec::from_iter(conditions::fail_over_condition(current, report.as_ref(), now)),
-                event: conditions::fail_over_event(current, report.as_ref()),
-                delay: delay.flatten().and_then(delay_until),
+        let mut bind = |binding: Option<&Binding<'_>>| {
+            let reserve = |binding: &Binding<'_>| {
+                let inventory = snapshot
+                    .inventory
+                    .filter(|_| subscription.strategy == Strategy::DynamicDividing)?;
+                self.reservations
+                    .reserve((subscription, inventory), binding, &self.fleet, now)
             };
+            action::write((&cycle.item.key, &cached.uid), &snapshot, binding, reserve)
+        };
+        if cached.is_frozen {
+            let update = StatusUpdate::while_frozen(&cached, &snapshot, now);
             // A cluster that leaves the fleet is unbound even while the Subscription is frozen.
-            let binding = prune_binding(&snapshot).as_ref().and_then(bind);
-            let action = binding.map_or(Action::Nothing, |binding| Action::Bind {
-                binding: Some(binding),
-                warning: None,
-                lacks_capacity: false,
-                result: Outcome::Scheduled,
-            });
+            let action =
+                bind(prune_binding(&snapshot).as_ref()).map_or(Action::Nothing, |binding| Action::Bind {
+                    binding: Some(binding),
+                    warning: None,
+                    retry: None,
+                    result: Outcome::Scheduled,
+                });
             return self.execute(cycle, cached, action, update);
         }
-        let Placement {
-            decision,
-            fail_over,
-            requeue_at: delay,
-            ..
-        } = decide(&snapshot);
+        let placement = decide(&snapshot);
         tracing::debug!(
-            namespace = %cycle.item.key.namespace, name = %cycle.item.key.name, ?decision, "decided"
+            namespace = %cycle.item.key.namespace, name = %cycle.item.key.name, decision = ?placement.decision, "decided"
         );
-        let update = StatusUpdate {
-            conditions: conditions::desired(&cached.conditions, &decision, fail_over.as_ref(), now),
-            event: conditions::fail_over_event(&cached.conditions, fail_over.as_ref()),
-            delay: delay.and_then(delay_until),
-        };
-        let action = Action::from_decision(decision, bind, subscription, &self.fleet);
+        let update = StatusUpdate::new(&cached, &placement, now);
+        let action = Action::from_decision(placement.decision, &placement.obstacles, bind, &snapshot);
         if let Action::Predict(clusters) = action {
-            let args = profile.predictor.clone();
+            let inventory = inventory.unwrap_or_default();
+            let requests = predict::requests(subscription, &inventory);
             let round = PredictionRound {
                 cycle,
-                inventory: inventory.unwrap_or_default(),
+                inventory,
                 predictions,
             };
             self.predictors
                 .retain_clients(self.fleet.iter(), &self.config.placement);
-            self.predictions.start(round, args, clusters);
+            self.predictions
+                .start(round, profile.predictor.clone(), requests, clusters);
             return;
         }
         self.config.metrics.observe_algorithm(self.now() - cycle.started);
@@ -547,15 +575,13 @@ impl<'a> Scheduler<'a> {
             Action::Bind {
                 binding,
                 warning,
-                lacks_capacity,
+                retry,
                 result,
             } => {
                 if let Some(warning) = &warning {
                     self.warn(&cycle.item.key, &cached, warning);
                 }
-                if lacks_capacity {
-                    delay = delay.into_iter().chain([CAPACITY_RETRY]).min();
-                }
+                delay = delay.into_iter().chain(retry).min();
                 if binding.is_some() {
                     self.requeue(&cycle, delay);
                     write.binding = binding;
@@ -672,6 +698,14 @@ impl<'a> Scheduler<'a> {
                 }
             }
         }
+        if let Some(latest) = self
+            .subscriptions
+            .cache
+            .get_key(key)
+            .filter(|_| self.known.contains_key(key))
+        {
+            self.observe_reservation(key, &latest);
+        }
         // The write has finished, and its result is drained from the cache before the next decision.
         if let Some(item) = postponed
             && self.known.contains_key(&item.key)
@@ -679,106 +713,4 @@ impl<'a> Scheduler<'a> {
             self.queue.add(item.key, item.priority, now);
         }
     }
-}
-
-struct StatusUpdate {
-    conditions: Vec<Value>,
-    event: Option<conditions::FailOverEvent>,
-    delay: Option<Duration>,
-}
-
-/// The action for a decision, detached from its snapshot.
-enum Action {
-    Predict(Vec<Arc<Cluster>>),
-    Bind {
-        /// `None` if the binding is already current.
-        binding: Option<Bind>,
-        warning: Option<String>,
-        /// Whether some replicas exceed the available capacity.
-        lacks_capacity: bool,
-        result: Outcome,
-    },
-    Fail {
-        message: String,
-        is_transient: bool,
-    },
-    Nothing,
-}
-
-impl Action {
-    fn from_decision(
-        decision: Decision<'_>,
-        bind: impl Fn(&Binding<'_>) -> Option<Bind>,
-        subscription: &Subscription,
-        fleet: &Fleet,
-    ) -> Self {
-        match decision {
-            Decision::Predict(keys) => {
-                Self::Predict(keys.into_iter().filter_map(|key| fleet.get_shared(key)).collect())
-            }
-            Decision::Bind {
-                binding,
-                unscheduled,
-                is_undivided,
-            } => {
-                let missing = |(feed, n): (&String, &u32)| format!("{n} replica(s) of {feed}");
-                let missing: Vec<String> = unscheduled.iter().map(missing).collect();
-                let lacks_capacity = !missing.is_empty();
-                let no_capacity =
-                    lacks_capacity.then(|| format!("no cluster has capacity for {}", missing.join(", ")));
-                Self::Bind {
-                    binding: bind(&binding),
-                    warning: no_capacity.or_else(|| is_undivided.then(|| UNDIVIDED_MESSAGE.to_owned())),
-                    lacks_capacity,
-                    result: Outcome::Scheduled,
-                }
-            }
-            Decision::Unschedulable { error, kept } => {
-                let remaining = match &kept {
-                    Some(kept) => kept.clusters().len(),
-                    None => subscription.bound.clusters.len(),
-                };
-                let mut note = error.to_string();
-                if remaining > 0 {
-                    note.push_str(&format!(
-                        " The current binding to {remaining} cluster(s) is kept."
-                    ));
-                }
-                Self::Bind {
-                    binding: kept.as_ref().and_then(&bind),
-                    warning: Some(note),
-                    lacks_capacity: false,
-                    result: Outcome::Unschedulable,
-                }
-            }
-            Decision::Failed(failure) => Self::Fail {
-                message: failure.to_string(),
-                is_transient: failure.is_retryable(),
-            },
-            Decision::Waiting(_) => Self::Nothing,
-        }
-    }
-}
-
-/// Longer Event messages are truncated anyway.
-const NOTE_LIMIT: usize = 1_024;
-
-fn assigned_message(key: &ObjectKey, clusters: &[&ClusterKey]) -> String {
-    let mut note = format!("Successfully assigned {key} to ");
-    for (index, cluster) in clusters.iter().enumerate() {
-        if note.len() > NOTE_LIMIT {
-            break;
-        }
-        let comma = if index > 0 { ", " } else { "" };
-        write!(note, "{comma}{cluster}").expect("writing to a String cannot fail");
-    }
-    note
-}
-
-/// Adds a UID precondition, so that the patch cannot apply to a recreated object.
-fn with_uid(mut patch: Value, uid: &str) -> Value {
-    if !uid.is_empty() {
-        patch["metadata"] = serde_json::json!({"uid": uid});
-    }
-    patch
 }

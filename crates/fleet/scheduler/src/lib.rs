@@ -6,6 +6,7 @@
 //! Subscriptions meanwhile. [`requeue`] decides which changes are relevant, and `placement::queue` orders the work. The
 //! entry point is [`run`].
 
+mod action;
 mod cached;
 mod conditions;
 mod config;

@@ -21,6 +21,8 @@ pub(crate) struct Cycle {
     /// The offset at which cluster sampling starts. It is reused after predictions arrive, because they cover this
     /// sample.
     pub(crate) sample_start: usize,
+    /// The version of the reservations at the start.
+    pub(crate) reservations: u64,
 }
 
 pub(crate) struct PredictionRound {
@@ -33,7 +35,8 @@ pub(crate) struct PredictionRound {
 pub(crate) struct PredictionTasks {
     predictors: SharedPredictors,
     tasks: JoinSet<PredictionRound>,
-    running: BTreeMap<ObjectKey, AbortHandle>,
+    /// With the [`Cycle::reservations`] of each.
+    running: BTreeMap<ObjectKey, (AbortHandle, u64)>,
     metrics: Metrics,
 }
 
@@ -51,26 +54,32 @@ impl PredictionTasks {
         &mut self,
         mut round: PredictionRound,
         args: PredictorArgs,
+        requests: Vec<Option<Vec<u8>>>,
         clusters: Vec<Arc<Cluster>>,
     ) {
         self.cancel(&round.cycle.item.key);
         let predictors = self.predictors.clone();
-        let key = round.cycle.item.key.clone();
+        let (key, reservations) = (round.cycle.item.key.clone(), round.cycle.reservations);
         let handle = self.tasks.spawn(async move {
             round
                 .predictions
-                .extend(predictors.predict_all(&args, &round.inventory, &clusters).await);
+                .extend(predictors.predict_all(&args, &requests, &clusters).await);
             round
         });
-        self.running.insert(key, handle);
+        self.running.insert(key, (handle, reservations));
         self.metrics.set_predicting(self.running.len());
     }
 
     pub(crate) fn cancel(&mut self, key: &ObjectKey) {
-        if let Some(handle) = self.running.remove(key) {
+        if let Some((handle, _)) = self.running.remove(key) {
             handle.abort();
             self.metrics.set_predicting(self.running.len());
         }
+    }
+
+    /// Returns the oldest version of the reservations that a running prediction needs.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        self.running.values().map(|it| it.1).min()
     }
 
     /// Waits for the next completed prediction. Never returns while none is running.
@@ -110,7 +119,7 @@ impl PredictionTasks {
         let is_latest = self
             .running
             .get(&round.cycle.item.key)
-            .is_some_and(|handle| handle.id() == id);
+            .is_some_and(|(handle, _)| handle.id() == id);
         if !is_latest {
             return None;
         }
@@ -153,6 +162,7 @@ mod tests {
                 },
                 started: Duration::ZERO,
                 sample_start: 0,
+                reservations: 0,
             },
             inventory: Arc::default(),
             predictions: BTreeMap::new(),
@@ -161,13 +171,13 @@ mod tests {
             let line = format!("clusternet_scheduler_scheduler_goroutines{{work=\"predict\"}} {expected}\n");
             assert!(metrics.render().contains(&line), "{line} {}", metrics.render());
         };
-        tasks.start(round(), PredictorArgs::default(), Vec::new());
+        tasks.start(round(), PredictorArgs::default(), Vec::new(), Vec::new());
         assert_in_flight(1);
-        tasks.start(round(), PredictorArgs::default(), Vec::new());
+        tasks.start(round(), PredictorArgs::default(), Vec::new(), Vec::new());
         assert_in_flight(1);
         tasks.cancel(&key);
         assert_in_flight(0);
-        tasks.start(round(), PredictorArgs::default(), Vec::new());
+        tasks.start(round(), PredictorArgs::default(), Vec::new(), Vec::new());
         tasks.next().await;
         assert_in_flight(0);
     }

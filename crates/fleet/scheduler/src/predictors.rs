@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use http::{Request, Uri, header};
 use k8s_client::{Client, Connection, Trust};
 use placement::predict::{self, CLUSTER_HEADER, PATH};
-use placement::{Cluster, ClusterKey, Inventory, Prediction, Predictor, PredictorArgs};
+use placement::{Cluster, ClusterKey, Estimate, Prediction, Predictor, PredictorArgs};
 use runtime::Chain;
 use tokio::sync::Semaphore;
 
@@ -19,16 +19,15 @@ use crate::direct_access::DirectAccess;
 const MAX_CONCURRENT: usize = 128;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-/// Returns each cluster's capacity for an inventory's feeds, or its error. It sends the scheduler's requests with the
-/// permissions of `hub`.
+/// Returns each cluster's answers to the [`predict::requests`], or its error. They are sent with the permissions of `hub`.
 pub async fn predict(
     hub: &Client,
     args: &PredictorArgs,
-    inventory: &Inventory,
+    requests: &[Option<Vec<u8>>],
     clusters: &[Arc<Cluster>],
 ) -> BTreeMap<ClusterKey, Prediction> {
     let predictors = Predictors::new(hub, DirectAccess::default());
-    predictors.predict_all(args, inventory, clusters).await
+    predictors.predict_all(args, requests, clusters).await
 }
 
 pub(crate) struct Predictors {
@@ -55,15 +54,9 @@ impl Predictors {
     pub(crate) async fn predict_all(
         &self,
         args: &PredictorArgs,
-        inventory: &Inventory,
+        requests: &[Option<Vec<u8>>],
         clusters: &[Arc<Cluster>],
     ) -> BTreeMap<ClusterKey, Prediction> {
-        // Undivided feeds need no prediction.
-        let body = |feed: &placement::InventoryFeed| {
-            let request = || predict::request_body(&feed.requirements).to_string().into_bytes();
-            feed.desired.map(|_| request())
-        };
-        let requests: Vec<Option<Vec<u8>>> = inventory.feeds.iter().map(body).collect();
         let (mut predictions, mut pending) = (BTreeMap::new(), FuturesUnordered::new());
         for cluster in clusters {
             // Allocate a request only once it has a permit, because thousands of Subscriptions may query thousands of
@@ -75,7 +68,6 @@ impl Predictors {
                     permit = self.permits.acquire() => break permit,
                 }
             };
-            let requests = &requests;
             pending.push(async move {
                 let _permit = permit;
                 (
@@ -139,7 +131,7 @@ impl Predictors {
         path: &str,
         cluster: &Cluster,
         body: &[u8],
-    ) -> Result<u32, String> {
+    ) -> Result<Estimate, String> {
         let request = Request::post(path)
             .header(header::CONTENT_TYPE, "application/json")
             .header(CLUSTER_HEADER, &cluster.id)
@@ -318,11 +310,10 @@ mod tests {
                 Arc::new(Cluster::from_value(&object).unwrap())
             })
             .collect();
-        let feed = json!({"apiVersion": "v1", "kind": "F", "name": "f", "desiredReplicas": 1});
-        let inventory = Inventory::from_value(&json!({"spec": {"feeds": [feed]}}));
+        let requests = [Some(b"{}".to_vec())];
         let predictors = Predictors::new(&client, DirectAccess::default());
         let args = PredictorArgs::default();
-        let predicting = predictors.predict_all(&args, &inventory, &clusters);
+        let predicting = predictors.predict_all(&args, &requests, &clusters);
         let meanwhile = async {
             received
                 .wait_for(|received| *received == clusters.len())

@@ -17,9 +17,9 @@ pub struct CachedCluster {
 
 impl CachedCluster {
     /// Returns `None` if the ManagedCluster has no namespace or name.
-    pub fn from_value(object: &Value) -> Option<Self> {
+    pub fn from_value(object: &Value, config: &placement::Config) -> Option<Self> {
         Some(Self {
-            cluster: Arc::new(Cluster::from_value(object)?),
+            cluster: Arc::new(config.cluster(object)?),
         })
     }
 
@@ -41,7 +41,7 @@ impl CachedCluster {
 
 /// Returns whether a change from `old` to `new` can affect any Subscription.
 ///
-/// Labels, taints, creation, deletion and the start of a deletion can; a heartbeat cannot. A readiness transition
+/// Labels, taints, what rules read, creation, deletion and the start of a deletion can; a heartbeat cannot. A readiness transition
 /// counts once, and not at all with the gate `FailOver` off.
 pub fn is_relevant(old: Option<&CachedCluster>, new: Option<&CachedCluster>, fail_over: FailOver) -> bool {
     match (old, new) {
@@ -90,7 +90,7 @@ impl<K: Ord + Clone> SelectorIndex<K> {
 
     /// Returns the Subscriptions to requeue for a change: those that select the old or the new cluster, and those of
     /// `others` that are bound to it, because dynamic division leaves replicas in clusters that no longer match. A
-    /// label-only change affects only those whose match result changes, because labels have no other use.
+    /// label-only change affects only those whose match result changes, unless the scheduler has rules.
     pub fn affected<'a>(
         &'a self,
         old: Option<&CachedCluster>,
@@ -139,12 +139,14 @@ fn is_same_except_labels(old: &CachedCluster, new: &CachedCluster, fail_over: Fa
         id,
         predictor,
         health,
+        variable,
     } = &*old.cluster;
     *key == new.cluster.key
         && *taints == new.cluster.taints
         && *deleting == new.cluster.deleting
         && *id == new.cluster.id
         && *predictor == new.cluster.predictor
+        && *variable == new.cluster.variable
         && health.paused == new.cluster.health.paused
         && (fail_over == FailOver::Off || *health == new.cluster.health)
 }
@@ -159,7 +161,7 @@ mod tests {
     fn remembers_when_a_taint_was_added() {
         let tainted = |taint: serde_json::Value| {
             let object = json!({"metadata": {"namespace": "ns", "name": "c"}, "spec": {"taints": [taint]}});
-            CachedCluster::from_value(&object).unwrap()
+            CachedCluster::from_value(&object, &placement::Config::default()).unwrap()
         };
         let at = |seconds: i64| Timestamp::from_second(seconds).unwrap();
         let first = tainted(json!({"key": "k", "effect": "NoExecute"})).with_taint_times(None, at(10));
@@ -198,7 +200,7 @@ mod tests {
         if text.contains("deleting") {
             object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         }
-        CachedCluster::from_value(&object)
+        CachedCluster::from_value(&object, &placement::Config::default())
     }
 
     fn requeued<'a>(

@@ -98,6 +98,10 @@ impl StatusWriter {
         self.in_flight.len() < MAX_CONCURRENT
     }
 
+    pub(crate) fn is_writing(&self, key: &ObjectKey) -> bool {
+        self.in_flight.contains_key(key)
+    }
+
     /// Holds an item while its Subscription is being written, and otherwise returns it.
     pub(crate) fn postpone(&mut self, item: Item<ObjectKey>) -> Option<Item<ObjectKey>> {
         match self.in_flight.get_mut(&item.key) {

@@ -64,12 +64,19 @@ pub(super) async fn plan<'a>(
         _ => return Err(unknown(verb)),
     };
     let (key, snapshot) = (qualified_name(&cluster), source.snapshot(None).await?);
-    let tenancy = Tenancy::new(&snapshot.teams, &snapshot.team_namespaces);
-    let is_bound = |it: &Value| Subscription::view(it).status().binding_clusters().contains(&key);
-    let concerned = Vec::from_iter(snapshot.subscriptions.iter().filter(|it| match scheduling {
-        Scheduling::Cordoned => is_bound(it),
-        Scheduling::Uncordoned => !is_bound(it) && selects(it, &cluster, &tenancy),
-    }));
+    let after = clusters::with_scheduling(&cluster, scheduling);
+    let is_bound = |it: &&Arc<Value>| Subscription::view(it).status().binding_clusters().contains(&key);
+    let concerned = match scheduling {
+        Scheduling::Cordoned => Vec::from_iter(snapshot.subscriptions.iter().filter(is_bound)),
+        Scheduling::Uncordoned => Vec::from_iter(
+            rebound(&snapshot, &after)
+                .into_iter()
+                .filter(|it| it.1)
+                .map(|it| it.0),
+        ),
+    };
+    let preview = Preview::of_cluster(&source.hub, &cluster, &after).await;
+    plan.effect.extend(diff::losses(&preview.map_err(command_error)?));
     let count = pluralize(concerned.len(), "application", "applications");
     plan.say(match scheduling {
         Scheduling::Cordoned => format!("No new applications or replicas are placed here. What runs here stays, and gets updates: {count}."),
@@ -84,6 +91,28 @@ pub(super) async fn plan<'a>(
             .await
             .map(drop)
     }))
+}
+
+/// Returns the Subscriptions that the scheduler binds to an edited cluster (`true`), or unbinds from it.
+fn rebound<'a>(snapshot: &'a Snapshot, after: &Value) -> Vec<(&'a Arc<Value>, bool)> {
+    let (key, tenancy) = (
+        qualified_name(after),
+        Tenancy::new(&snapshot.teams, &snapshot.team_namespaces),
+    );
+    let clusters = snapshot.clusters.iter().flatten().map(|it| &**it).chain([after]);
+    let scheduler =
+        placement::preview::Preview::new(snapshot.subscriptions.iter().map(|it| &**it), clusters, &tenancy);
+    let change = |it: &'a Arc<Value>| {
+        let is_bound = scheduler.bound(it).contains(&key);
+        (is_bound != Subscription::view(it).status().binding_clusters().contains(&key))
+            .then_some((it, is_bound))
+    };
+    snapshot
+        .subscriptions
+        .iter()
+        .filter(|it| !meta::is_deleting(it))
+        .filter_map(change)
+        .collect()
 }
 
 fn name_of(object: &Value) -> Cell {
@@ -113,8 +142,8 @@ fn selects(object: &Value, cluster: &Value, tenancy: &Tenancy) -> bool {
     selectors.any(|it| it.matches(|key| fleet_api::clusters::label(cluster, key)))
 }
 
-/// Lists the objects whose selectors match only one of the two states of a cluster, and the Overrides that use a
-/// changed label.
+/// Lists the Subscriptions that gain or lose a cluster, the other objects whose selectors match only one of its two
+/// states, and the Overrides that use a changed label.
 fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]> {
     let keys = [before, after]
         .into_iter()
@@ -138,13 +167,22 @@ fn affected(snapshot: &Snapshot, before: &Value, after: &Value) -> Vec<[Cell; 3]
         };
         Some([meta::kind(it).into(), name_of(it), status.into()])
     };
-    let all = [
-        &snapshot.teams,
-        &snapshot.subscriptions,
-        &snapshot.overrides,
-        &snapshot.globalizations,
-    ];
-    all.into_iter().flatten().filter_map(row).collect()
+    let subscriptions = rebound(snapshot, after).into_iter().map(|(it, is_bound)| {
+        let status = if is_bound {
+            Health::Ok.status("Is delivered to the cluster")
+        } else {
+            Health::Warning.status("Leaves the cluster")
+        };
+        [meta::kind(it).into(), name_of(it), status.into()]
+    });
+    let policies = snapshot.overrides.iter().chain(&snapshot.globalizations);
+    snapshot
+        .teams
+        .iter()
+        .filter_map(row)
+        .chain(subscriptions)
+        .chain(policies.filter_map(row))
+        .collect()
 }
 
 /// Whether a Subscription is in the middle of a rollout whose waves change between the two states of a cluster.
@@ -200,7 +238,7 @@ async fn label<'a>(
         }
     };
     let after = changes.relabeled(&cluster, ExistingValues::Replace);
-    let preview = Preview::of_labels(&source.hub, &cluster, &after)
+    let preview = Preview::of_cluster(&source.hub, &cluster, &after)
         .await
         .map_err(command_error)?;
     let snapshot = source.snapshot(None).await?;
@@ -230,9 +268,9 @@ async fn label<'a>(
     plan.effect.extend(diff::losses(&preview));
     plan.changes = vec![Block::Facts(vec![("Labels", Cell::Code(fields))])];
     if rows.is_empty() {
-        plan.say("No selector or template that you may see is affected.");
+        plan.say("No application, selector or template that you may see is affected.");
     } else {
-        plan.say("An application is delivered to the clusters that it selects. It is deleted from one that it no longer selects, unless that is its last. A Team's applications are deleted from every cluster that the Team loses.");
+        plan.say("An application is deleted from a cluster that it leaves. A Team's applications are deleted from every cluster that the Team loses.");
         plan.changes.push(Block::table(["Kind", "Name", "Effect"], rows));
     }
     Ok(plan.writing(async move {
@@ -257,11 +295,12 @@ mod tests {
         let snapshot = Snapshot {
             teams: vec![team.into()],
             team_namespaces: vec![json!({"metadata": {"name": "n", "labels": {fleet_api::teams::LABEL: "t"}}}).into()],
-            subscriptions: vec![json!({"metadata": metadata, "spec": {"subscribers": [{"clusterAffinity": {}}]}}).into()],
+            subscriptions: vec![json!({"metadata": metadata, "spec": {"subscribers": [{"clusterAffinity": {}}]}, "status": {"bindingClusters": ["ns/c"]}}).into()],
             rollouts: vec![json!({"metadata": metadata, "spec": {"subscription": "a"}, "status": {"targetVersion": "new"}}).into()],
             ..Snapshot::default()
         };
-        let [inside, outside] = ["t", "other"].map(|it| json!({"metadata": {"labels": {"team": it}}}));
+        let [inside, outside] = ["t", "other"]
+            .map(|it| json!({"metadata": {"namespace": "ns", "name": "c", "labels": {"team": it}}}));
         let names = Vec::from_iter(
             affected(&snapshot, &inside, &outside)
                 .into_iter()
@@ -279,19 +318,38 @@ mod tests {
         let object = |name: &str, spec: Value| {
             Arc::new(json!({"kind": "K", "metadata": {"name": name}, "spec": spec}))
         };
+        let bound = |name: &str, spec: Value, clusters: &[&str]| {
+            let mut it = object(name, spec);
+            Arc::make_mut(&mut it)["status"] = json!({"bindingClusters": clusters});
+            it
+        };
         let env = |value: &str| json!({"matchLabels": {"env": value}});
         let snapshot = Snapshot {
             teams: vec![object("lost", json!({"clusterSelector": env("test")}))],
+            clusters: Some(vec![
+                json!({"metadata": {"namespace": "ns", "name": "d", "labels": {"env": "prod"}}}).into(),
+            ]),
             subscriptions: vec![
-                object(
+                bound(
                     "gained",
                     json!({"subscribers": [{"clusterAffinity": env("prod")}]}),
+                    &["ns/d"],
                 ),
-                object(
+                bound(
+                    "full",
+                    json!({"schedulingBySubGroup": true, "subscribers": [{"clusterAffinity": env("prod"), "subGroupStrategy": {"minClusters": 1}}]}),
+                    &["ns/d"],
+                ),
+                bound(
                     "either",
                     json!({"subscribers": [{"clusterAffinity": env("prod")}, {"clusterAffinity": env("test")}]}),
+                    &["ns/c", "ns/d"],
                 ),
-                object("all", json!({"subscribers": [{"clusterAffinity": {}}]})),
+                bound(
+                    "all",
+                    json!({"subscribers": [{"clusterAffinity": {}}]}),
+                    &["ns/c", "ns/d"],
+                ),
             ],
             overrides: vec![
                 object(
@@ -305,8 +363,9 @@ mod tests {
             ],
             ..Snapshot::default()
         };
-        let [before, after] =
-            ["test", "prod"].map(|it| json!({"metadata": {"labels": {"env": it, "zone": "a"}}}));
+        let [before, after] = ["test", "prod"].map(
+            |it| json!({"metadata": {"namespace": "ns", "name": "c", "labels": {"env": it, "zone": "a"}}}),
+        );
         let names = Vec::from_iter(
             affected(&snapshot, &before, &after)
                 .into_iter()

@@ -24,6 +24,15 @@ pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut V
                 &cause.to_string(),
             ));
         }
+        if scheduled["reason"] == reasons::RULE_FAILED {
+            let cause = machinery::json::text(&scheduled["message"]);
+            problems.push(warning(
+                reasons::RULE_FAILED,
+                subscription,
+                "is scheduled with a rule that fails",
+                cause,
+            ));
+        }
         // The fleet's report names each cordoned cluster once.
         if snapshot.scope == Scope::Subscriptions {
             problems.extend(skipped_cordons(subscription, members));

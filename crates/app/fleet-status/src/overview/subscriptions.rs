@@ -247,7 +247,15 @@ fn problem(
         return Some(problem);
     }
     if scheduled["status"] == "False" || total == 0 {
-        let mut problem = error("NotScheduled", "is not scheduled", scheduled);
+        let is_partial = [reasons::INSUFFICIENT_CAPACITY, reasons::CAPACITY_RESERVED]
+            .iter()
+            .any(|it| scheduled["reason"] == *it);
+        let phrase = if is_partial {
+            "is not fully scheduled"
+        } else {
+            "is not scheduled"
+        };
+        let mut problem = error("NotScheduled", phrase, scheduled);
         if scheduled.is_null() {
             problem
                 .causes

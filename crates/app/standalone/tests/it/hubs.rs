@@ -57,6 +57,7 @@ impl Hub {
         let kubeconfig = dir.join("kubeconfig");
         let config = UpConfig {
             feature_gates: String::new(),
+            placement: scheduler::PlacementConfig::default(),
             helm: helm::Helm::default(),
             shared_payloads: true,
             payload_indexes: true,

@@ -42,6 +42,9 @@ pub(crate) struct UpArgs {
         env = "TOMBOLO_LISTEN"
     )]
     pub(crate) listen: SocketAddr,
+    /// The scheduler's configuration file, as for `tombolo scheduler --config`.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) scheduler_config: Option<PathBuf>,
     /// Do not print the console's admin login link, for output that goes to a log. `tombolo console` prints one.
     #[arg(long, conflicts_with = "demo")]
     pub(crate) no_console_link: bool,

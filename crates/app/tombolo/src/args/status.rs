@@ -90,6 +90,8 @@ pub(crate) enum ClustersCommand {
         /// The clusters: name, NAMESPACE/NAME or id.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        #[command(flatten)]
+        yes: super::write::YesArgs,
     },
     /// Stop updates, repairs and deletions in member clusters, to keep a fix that is made by hand.
     ///

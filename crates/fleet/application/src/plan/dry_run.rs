@@ -23,7 +23,7 @@ use jiff::Timestamp;
 use machinery::patch::merge_patch;
 use machinery::{ApiResource, Gvk, builtin, meta, resource};
 use placement::{
-    Binding, Cluster, ClusterKey, Config, Decision, Fleet, Inventory, Prediction, Snapshot, Subscription,
+    Binding, ClusterKey, Config, Decision, Fleet, Inventory, KeyInterner, Prediction, Snapshot, Subscription,
     UNDIVIDED_MESSAGE, Verdict, decide, place, status_patch,
 };
 use serde_json::{Value, json};
@@ -206,7 +206,15 @@ pub(super) fn simulate(
     if meta::uid(&after).is_empty() {
         after["metadata"]["uid"] = json!(PLACEHOLDER_UID);
     }
-    let parsed = Subscription::from_value(&after);
+    let others = hub_objects.subscriptions.iter().map(|it| &**it);
+    let config = &SimulationConfig {
+        placement: &config
+            .placement
+            .clone()
+            .with_recorded_rules(others.chain([object])),
+        ..*config
+    };
+    let parsed = config.placement.subscription(&after, &mut KeyInterner::default());
     let parsed = parsed.map_err(|reason| PlanError::InvalidSubscription {
         name: meta::name(object).to_owned(),
         reason: reason.to_string(),
@@ -428,7 +436,7 @@ impl Scheduling<'_> {
         };
         let clusters = self.hub_objects.clusters.iter();
         let clusters: Fleet = clusters
-            .filter_map(|object| Cluster::from_value(object))
+            .filter_map(|object| self.config.placement.cluster(object))
             .collect();
         let snapshot = Snapshot {
             inventory: self.inventory.as_ref(),
@@ -498,7 +506,7 @@ fn replica_ranges(
 ) -> Ranges {
     let feeds = snapshot.inventory.map_or(0, |inventory| inventory.feeds.len());
     let predictions_for = |capacity: u32| -> BTreeMap<ClusterKey, Prediction> {
-        let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(capacity); feeds]));
+        let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(capacity.into()); feeds]));
         queried.iter().map(prediction).collect()
     };
     let (none, unlimited) = (predictions_for(0), predictions_for(UNLIMITED_CAPACITY));

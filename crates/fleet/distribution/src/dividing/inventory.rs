@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
-use fleet_api::apps::{FeedInventory, Subscription};
+use fleet_api::apps::{DividingType, FeedInventory, Subscription};
 use fleet_api::{annotations, apps, labels, reasons, stateful};
 use machinery::json::items;
 use machinery::meta::{self, OwnerReference};
@@ -35,7 +35,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     if meta::is_deleting(subscription) || !Subscription::view(subscription).is_dividing() {
         return plan;
     }
-    let (feeds, stateful) = match feeds(view) {
+    let (feeds, notes) = match feeds(view) {
         Ok(feeds) => feeds,
         Err((reason, message)) => {
             plan.push(Action::warning(subscription, reason, message.clone()));
@@ -44,8 +44,11 @@ pub fn plan(view: &View<'_>) -> Plan {
         }
     };
     let mut desired = object(subscription, &feeds);
-    if let Some(stateful) = &stateful {
-        meta::set_annotation(&mut desired, annotations::STATEFUL, stateful);
+    for (key, value) in notes
+        .iter()
+        .filter_map(|(key, value)| Some((key, value.as_ref()?)))
+    {
+        meta::set_annotation(&mut desired, key, value);
     }
     let synced = match view.inventory {
         None => {
@@ -66,8 +69,11 @@ pub fn plan(view: &View<'_>) -> Plan {
             if meta::controller(current).map(|owner| owner.uid).as_deref() != Some(meta::uid(subscription)) {
                 patch["metadata"]["ownerReferences"] = desired["metadata"]["ownerReferences"].clone();
             }
-            if meta::annotation(current, annotations::STATEFUL) != stateful.as_deref() {
-                patch["metadata"]["annotations"] = json!({annotations::STATEFUL: stateful});
+            for (key, value) in notes
+                .iter()
+                .filter(|(key, value)| meta::annotation(current, key) != value.as_deref())
+            {
+                patch["metadata"]["annotations"][key] = json!(value);
             }
             if *FeedInventory::view(current).spec().feeds().json() != feeds {
                 patch["spec"] = json!({"feeds": feeds});
@@ -105,9 +111,17 @@ fn object(subscription: &Value, feeds: &Value) -> Value {
     })
 }
 
-/// Returns the inventory's feeds and the keys of the stateful ones, or an event reason and message.
-fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, String)> {
-    let (mut feeds, mut stateful) = (Vec::new(), Vec::new());
+/// An inventory's annotations, with `None` for one that it must not have.
+type Annotations = [(&'static str, Option<String>); 2];
+
+/// Returns the inventory's feeds and annotations, or an event reason and message.
+fn feeds(view: &View<'_>) -> Result<(Value, Annotations), (&'static str, String)> {
+    let (mut feeds, mut stateful, mut pods) = (Vec::new(), Vec::new(), Map::new());
+    let is_dynamic = Subscription::view(view.subscription)
+        .spec()
+        .dividing_scheduling()
+        .r#type()
+        == DividingType::Dynamic;
     for feed in Feed::all_from_spec(view.subscription) {
         if feed.is_chart() {
             return Err((
@@ -128,10 +142,24 @@ fn feeds(view: &View<'_>) -> Result<(Value, Option<String>), (&'static str, Stri
         {
             stateful.push(feed.key());
         }
+        let object = Manifest::view(&template).template();
+        if is_dynamic
+            && let Some(pod) = view
+                .custom_kinds
+                .paths(&feed, object)
+                .and_then(|it| object.pointer(&it.template?))
+        {
+            let (labels, class) = (&pod["metadata"]["labels"], &pod["spec"]["priorityClassName"]);
+            pods.insert(feed.key(), json!({"labels": labels, "priorityClassName": class}));
+        }
         feeds.push(entry);
     }
     let stateful = Some(stateful.join(",")).filter(|keys| !keys.is_empty());
-    Ok((Value::Array(feeds), stateful))
+    let pods = (!pods.is_empty()).then(|| Value::Object(pods).to_string());
+    Ok((
+        Value::Array(feeds),
+        [(annotations::STATEFUL, stateful), (annotations::PODS, pods)],
+    ))
 }
 
 /// Returns the inventory entry of one feed.

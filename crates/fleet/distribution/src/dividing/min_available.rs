@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use fleet_api::annotations::{MIN_AVAILABLE, VERSION};
+use fleet_api::annotations::{MIN_AVAILABLE, RESCHEDULE, VERSION};
 use fleet_api::apps::Manifest;
 use fleet_api::apps::{FeedInventory, Subscription};
 use fleet_api::stateful;
@@ -57,9 +57,10 @@ impl FromStr for MinAvailable {
 
 impl MinAvailable {
     /// Reads a Subscription's annotation. An invalid value counts as 100%, so nothing scales down until all replicas
-    /// are ready elsewhere.
+    /// are ready elsewhere. That is also the default where unschedulable replicas move.
     pub fn from_subscription(subscription: &Value) -> Option<Self> {
-        let text = meta::annotation(subscription, MIN_AVAILABLE)?;
+        let default = (meta::annotation(subscription, RESCHEDULE) == Some("true")).then_some("100%");
+        let text = meta::annotation(subscription, MIN_AVAILABLE).or(default)?;
         Some(text.parse().unwrap_or(Self::Percent(100)))
     }
 

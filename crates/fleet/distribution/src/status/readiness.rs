@@ -1,7 +1,9 @@
 //! Summarizes a Subscription's conditions for kstatus.
 
 use fleet_api::kstatus::Health;
-use fleet_api::reasons::{APPLIED, AVAILABLE, INVALID_DEPENDENCIES, PRUNING, SCHEDULED_CONDITION};
+use fleet_api::reasons::{
+    APPLIED, AVAILABLE, CAPACITY_RESERVED, INVALID_DEPENDENCIES, PRUNING, SCHEDULED_CONDITION,
+};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -21,7 +23,15 @@ pub(super) fn set(view: &View<'_>, conditions: &mut Vec<Value>, has_failed: bool
         .unwrap_or_else(|| meta::generation(view.subscription));
     let (health, cause) = if let Some(cause) = find(SCHEDULED_CONDITION, "False") {
         generation = cause["observedGeneration"].as_i64().unwrap_or(generation);
-        (Health::Stalled, cause)
+        let is_waiting = cause["reason"] == CAPACITY_RESERVED;
+        (
+            if is_waiting {
+                Health::Reconciling
+            } else {
+                Health::Stalled
+            },
+            cause,
+        )
     } else if let Some(cause) = find(INVALID_DEPENDENCIES, "True") {
         (Health::Reconciling, cause)
     } else if let Some(cause) = find(AVAILABLE, "False").or_else(|| find(APPLIED, "False")) {

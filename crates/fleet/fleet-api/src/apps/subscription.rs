@@ -117,19 +117,19 @@ pub enum DividingType {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct DynamicDividing {
-    /// `Spread` distributes replicas over the clusters. `Binpack` is not supported.
+    /// `Spread` divides replicas in proportion to free capacity. `Binpack` uses as few clusters as possible.
     #[schemars(extend("default" = "Spread"))]
     pub strategy: DynamicStrategy,
-    /// Topology spread constraints for the replicas. Not supported.
+    /// How each feed's new replicas are spread over the values of a cluster label. Only with `Spread`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    /// Preferred clusters. Not supported.
+    /// Weighted terms over cluster labels. The clusters with the greatest sum of weights are filled first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preferred_clusters: Vec<PreferredSchedulingTerm>,
-    /// Minimum number of clusters. Not supported.
+    /// Minimum number of clusters with replicas of each feed, if it has that many.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_clusters: Option<i32>,
-    /// Maximum number of clusters. Not supported.
+    /// Maximum number of clusters with replicas of any feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_clusters: Option<i32>,
 }
@@ -192,6 +192,15 @@ pub struct SubscriptionStatus {
     /// Hash of the spec that was scheduled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec_hash: Option<i64>,
+    /// Hash of the weights that `replicas` belongs to. Set only while the shares continue from Clusternet's rounding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weights_hash: Option<i64>,
+    /// Until when capacity is reserved for replicas that their clusters have not reported, in RFC 3339 format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserved_until: Option<String>,
+    /// The CEL rules of the scheduler's profile, from which clients predict its decisions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scheduler_rules: Vec<SchedulerRule>,
     /// Number of clusters that should have the objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::apps::plain_integer")]
@@ -208,6 +217,23 @@ pub struct SubscriptionStatus {
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     #[schemars(with = "Vec<crate::cause::Condition>")]
     pub conditions: Vec<crd::Condition>,
+}
+
+/// A filter or a score from the scheduler's configuration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct SchedulerRule {
+    /// The rule's name.
+    pub name: String,
+    /// A CEL expression that must be true for a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
+    /// A CEL expression whose greatest value marks the best cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub score: Option<String>,
+    /// The weight of the score.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<i32>,
 }
 
 impl<'a> SubscriptionStatusView<'a> {

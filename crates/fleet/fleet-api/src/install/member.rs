@@ -184,6 +184,8 @@ fn collector() -> Value {
         COLLECTOR,
         vec![
             rule(&[""], &["nodes", "pods"], READ),
+            // For the predictor.
+            rule(&[""], &["resourcequotas", "limitranges"], &["list"]),
             rule(&["metrics.k8s.io"], &["nodes", "pods"], &["get", "list"]),
             rule(
                 &["multicluster.x-k8s.io"],

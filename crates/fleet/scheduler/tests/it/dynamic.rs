@@ -109,30 +109,52 @@ impl Running {
     }
 }
 
-/// Starts a scheduler and has it divide six replicas by capacity.
-async fn divide(plane: &TestPlane, capacity: &Capacities, env: Env) -> Running {
+fn start(plane: &TestPlane, capacity: &Capacities, env: Env) -> Running {
     let config = scheduler::Config::default();
     let metrics = config.metrics.clone();
     let shutdown = CancellationToken::new();
-    let client = with_predictors(plane, capacity);
-    let run = scheduler::run(config, client, env, shutdown.clone());
-    let task = tokio::spawn(async { run.await.unwrap() });
+    let run = scheduler::run(config, with_predictors(plane, capacity), env, shutdown.clone());
+    Running {
+        metrics: Box::new(move || metrics.render()),
+        shutdown,
+        task: tokio::spawn(async { run.await.unwrap() }),
+    }
+}
+
+/// Starts a scheduler and has it divide six replicas by capacity.
+async fn divide(plane: &TestPlane, capacity: &Capacities, env: Env) -> Running {
+    let running = start(plane, capacity, env);
     let dynamic = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Dynamic"}});
     subscribe(plane, "app", dynamic).await;
     plane
         .create(&apps::FEED_INVENTORIES, Some("default"), &inventory(6))
         .await;
-    Running {
-        metrics: Box::new(move || metrics.render()),
-        shutdown,
-        task,
-    }
+    running
 }
 
 async fn await_replicas(plane: &TestPlane, expected: &[u32]) {
     let has_replicas = |it: &Value| it["status"]["replicas"]["apps/v1/Deployment/foo/web"] == json!(expected);
     plane
         .await_object(&apps::SUBSCRIPTIONS, Some("default"), "app", has_replicas)
+        .await;
+}
+
+async fn await_reason(plane: &TestPlane, name: &str, reason: &str) -> Value {
+    let has_reason = |it: &Value| it["status"]["conditions"][0]["reason"] == reason;
+    plane
+        .await_object(&apps::SUBSCRIPTIONS, Some("default"), name, has_reason)
+        .await
+}
+
+/// Reports the pods that exist in the clusters 1 and 2, as the controllers do.
+async fn report(plane: &TestPlane, replicas: [u32; 2]) {
+    let mut entries = feeds();
+    let detail =
+        |(name, replicas)| json!({"clusterId": cluster_id(name), "replicaStatus": {"replicas": replicas}});
+    entries[0]["feedStatusDetails"] = ["1", "2"].into_iter().zip(replicas).map(detail).collect();
+    let status = json!({"aggregatedStatuses": entries});
+    plane
+        .patch_status(&apps::SUBSCRIPTIONS, Some("default"), "app", &status)
         .await;
 }
 
@@ -172,6 +194,7 @@ async fn divides_by_predicted_capacity() {
     await_event(&plane, note).await;
 
     // The predictor recovers. Replicas that do not fit are reported and placed later.
+    report(&plane, [2, 4]).await;
     for (name, replicas) in [("1", 1), ("2", 1)] {
         *capacity.lock().unwrap().get_mut(&cluster_id(name)).unwrap() = Some(replicas);
     }
@@ -181,6 +204,8 @@ async fn divides_by_predicted_capacity() {
         "no cluster has capacity for 1 replica(s) of apps/v1/Deployment/foo/web",
     )
     .await;
+    await_reason(&plane, "app", "CapacityReserved").await;
+    report(&plane, [3, 5]).await;
     await_replicas(&plane, &[4, 5]).await;
 
     // Scaling down queries no predictor.
@@ -227,5 +252,33 @@ async fn keeps_the_cluster_sample_while_predicting() {
         clusters.contains(&json!("ns-010/010")),
         "the cluster that timed out is in the sample, with zero capacity"
     );
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_survives_a_restart_and_expires() {
+    let env = testplane::paused_env();
+    let plane = TestPlane::start_hub(&env).await;
+    plane.create_namespaces(&["default"]).await;
+    let capacity = Capacities::default();
+    join(&plane, &capacity, "1", Some(2)).await;
+    join(&plane, &capacity, "2", Some(4)).await;
+    let running = divide(&plane, &capacity, env.clone()).await;
+    await_reason(&plane, "app", "Scheduled").await;
+    let placed = tokio::time::Instant::now();
+    running.stop().await;
+
+    let dynamic = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Dynamic"}});
+    subscribe(&plane, "another", dynamic).await;
+    let mut second = inventory(1);
+    second["metadata"]["name"] = json!("another");
+    plane
+        .create(&apps::FEED_INVENTORIES, Some("default"), &second)
+        .await;
+    let running = start(&plane, &capacity, env);
+    await_reason(&plane, "another", "CapacityReserved").await;
+    tokio::time::sleep_until(placed + placement::reservations::LIMIT.mul_f32(0.9)).await;
+    await_reason(&plane, "another", "CapacityReserved").await;
+    await_reason(&plane, "another", "Scheduled").await;
     running.stop().await;
 }

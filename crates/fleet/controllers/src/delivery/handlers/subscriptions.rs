@@ -91,6 +91,7 @@ impl Delivery {
             change,
             &[
                 annotations::MIN_AVAILABLE,
+                annotations::RESCHEDULE,
                 annotations::SYNC,
                 annotations::HEALTH_CHECKS,
                 retention::PERIOD,
