@@ -20,7 +20,7 @@ const DIFFERENTIAL_SEEDS: &str = "0..200";
 const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 44] = [
+const LONG_TESTS: [&str; 45] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -49,6 +49,7 @@ const LONG_TESTS: [&str; 44] = [
     "templates_endpoint::standard_tools_manage_templates_on_a_real_hub",
     "templates::an_unmodified_kubectl",
     // Faults that the crates' tests cover with a scripted server.
+    "placement::",
     "restored_etcd::",
     "whole::members_never_get_part",
     // Scenarios of the simulation, of which `run` has a short case.

@@ -289,6 +289,35 @@ impl Suite<'_> {
         self.replicas("room", [2, 2]);
     }
 
+    /// Has a scheduler that rounds as Clusternet's divide 3 replicas by 4:1. Webster's method would give 2 + 1.
+    ///
+    /// # Panics
+    /// When the shares are not 3 + 0.
+    pub fn divide_as_clusternet(&self) {
+        self.store_one(&deployment("uneven", 3, 1));
+        let subscriber = |(weight, (name, _)): (u32, &(String, Kubectl))| json!({"clusterAffinity": {"matchLabels": {"clusters.clusternet.io/cluster-name": name}}, "weight": weight});
+        let subscribers = Vec::from_iter([4, 1].into_iter().zip(&self.clusters).map(subscriber));
+        let strategy = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Static"}, "subscribers": subscribers});
+        self.subscribe_to("uneven", &strategy, &[feed("apps/v1", "Deployment", "uneven")]);
+        self.replicas("uneven", [3, 0]);
+    }
+
+    /// The shares of [`Self::divide_as_clusternet`] stay under our scheduler, and only grow with the total.
+    ///
+    /// # Panics
+    /// When a replica moves.
+    pub fn keeps_clusternets_shares(&self) {
+        self.admin
+            .run(r#"patch subscription uneven --type=merge -p {"spec":{"priority":1}}"#);
+        self.admin
+            .run("wait subscription uneven --for=condition=Scheduled --timeout=90s");
+        self.admin
+            .run("wait subscription uneven --for=condition=Available --timeout=90s");
+        self.replicas("uneven", [3, 0]);
+        self.store_one(&deployment("uneven", 4, 1));
+        self.replicas("uneven", [3, 1]);
+    }
+
     fn store_one(&self, template: &Value) {
         let path = self.folder.join("template.json");
         std::fs::write(&path, template.to_string()).expect("a file can be written");

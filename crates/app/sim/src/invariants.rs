@@ -544,7 +544,7 @@ fn check_binding(
             shares.get(name).copied().unwrap_or(0),
             application.replicas * weight,
         );
-        // Remainders go to the clusters with the highest weights, even if their own share is an integer.
+        // Clusternet's rounding, which is kept, can add a replica even to a share that is an integer.
         if share * weights + weights <= weighted || share * weights > weighted + weights {
             missing.push(format!(
                 "{name} is to have {share} of {} with weight {weight} of {weights}",

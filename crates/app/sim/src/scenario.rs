@@ -25,7 +25,7 @@ use super::fleet::side;
 use super::invariants::{Application, NOTE, unmet_goals};
 use super::run::{Run, error_text};
 use super::trace::Trace;
-use super::world::{APP_LABEL, HUB, MANIFESTS, World, key_of};
+use super::world::{APP_LABEL, HUB, MANIFESTS, SUBSCRIPTIONS, World, key_of};
 
 /// The number of clusters that are queried through the hub's proxy in one poll.
 const PROXY_CHECKS_PER_POLL: usize = 12;
@@ -229,7 +229,7 @@ impl Run<'_> {
         self.converge(faults, "the override counts").await
     }
 
-    /// Removes one cluster from the Subscription's selector, and then adds it back.
+    /// Removes one cluster from the Subscription's selector, and then adds it back, at times to a subgroup that is full.
     async fn deselect_and_reselect(&mut self) -> Result<(), String> {
         let member = self.random.below(self.fleet.members.len());
         let name = self.fleet.members[member].cluster.name().to_owned();
@@ -246,7 +246,11 @@ impl Run<'_> {
         });
         self.converge(faults, "it is gone from where it is not meant")
             .await?;
-        let (when, faults) = self.next_phase();
+        let has_subgroups = when.as_millis().is_multiple_of(2);
+        if has_subgroups {
+            self.fill_subgroups().await?;
+        }
+        let (when, mut faults) = self.next_phase();
         tokio::time::sleep(when).await;
         self.patch(
             clusters,
@@ -256,8 +260,49 @@ impl Run<'_> {
         )
         .await?;
         self.trace.line(&name, "is meant again");
+        if has_subgroups {
+            self.converge(
+                std::mem::take(&mut faults),
+                "it displaces no cluster from its subgroup",
+            )
+            .await?;
+            self.check_quiet().await?;
+            let patch = json!({"spec": {"schedulingBySubGroup": null}});
+            self.patch(&apps::SUBSCRIPTIONS, Some("default"), NAME, &patch)
+                .await?;
+        }
         self.update_placement();
         self.converge(faults, "it is everywhere again").await
+    }
+
+    /// Makes each side a subgroup that its bound clusters fill exactly, and waits for the scheduler to observe that.
+    async fn fill_subgroups(&mut self) -> Result<(), String> {
+        let mut subscribers = subscribers(self.weights);
+        for (position, name) in ["left", "right"].into_iter().enumerate() {
+            let members = (1..).zip(&self.fleet.members).filter(|(index, member)| {
+                side(*index) == name && self.application().weights.contains_key(member.cluster.name())
+            });
+            subscribers[position]["subGroupStrategy"] = json!({"minClusters": members.count()});
+        }
+        let patch = json!({"spec": {"schedulingBySubGroup": true, "subscribers": subscribers}});
+        self.patch(&apps::SUBSCRIPTIONS, Some("default"), NAME, &patch)
+            .await?;
+        self.trace.line("-", "subgroups are full");
+        self.wait_until("the scheduler has observed the subgroups", |run| {
+            Box::pin(async {
+                run.trace.with_world(|world| {
+                    let is_stale = |it: &Value| {
+                        let hash = apps::Subscription::view(it).status().spec_hash();
+                        fleet_api::view::unsigned(hash) != Some(fleet_api::spec_hash::compute(&it["spec"]))
+                    };
+                    let stale = world.all(HUB, SUBSCRIPTIONS).filter(|it| is_stale(it.1));
+                    stale
+                        .map(|(key, _)| format!("{key} has an earlier specHash"))
+                        .collect()
+                })
+            })
+        })
+        .await
     }
 
     /// Makes one cluster leave the fleet as `tombolo leave` does, and join again.

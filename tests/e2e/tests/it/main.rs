@@ -22,6 +22,7 @@ mod killed;
 mod membership;
 mod mixed;
 mod overrides;
+mod placement;
 mod pools;
 mod programs;
 mod real_kubernetes;

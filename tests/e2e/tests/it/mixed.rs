@@ -46,6 +46,43 @@ fn a_clusternet_scheduler_serves_our_fleet() {
 }
 
 #[test]
+fn taking_over_from_clusternets_scheduler_moves_no_replica() {
+    let Some((bench, clusternet)) = find(&[Part::Scheduler]) else {
+        return;
+    };
+    let mut fleet = fleet(
+        &bench,
+        "taking_over_from_clusternets_scheduler_moves_no_replica",
+        "Pull",
+    );
+    for part in PARENTS.into_iter().chain(AGENTS) {
+        run(
+            &mut fleet,
+            part,
+            if part == Part::Scheduler {
+                &clusternet[0]
+            } else {
+                &Make::Ours
+            },
+        );
+        if part == Part::Controllers {
+            fleet.wait_for_the_hub();
+        }
+    }
+    fleet.wait_for_the_clusters();
+    fleet.suite().store(1);
+    fleet.suite().subscribe();
+    fleet.suite().divide_as_clusternet();
+    fleet.suite().divide_by_room();
+    run(&mut fleet, Part::Scheduler, &Make::Ours);
+    fleet.suite().keeps_clusternets_shares();
+    fleet
+        .admin()
+        .run("wait subscription room --for=condition=Scheduled --timeout=90s");
+    fleet.suite().divide_by_room();
+}
+
+#[test]
 fn clusternet_controllers_serve_our_fleet() {
     swap(
         "clusternet_controllers_serve_our_fleet",

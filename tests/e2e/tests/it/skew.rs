@@ -286,6 +286,21 @@ fn a_fleet_is_upgraded_and_goes_back_as_the_guide_says() {
 }
 
 #[test]
+fn an_upgrade_moves_no_replica() {
+    let Some((old, new)) = releases() else { return };
+    let mut hub = Up::start(&old, &["--members", "2"]);
+    hub.stay_here(&["--members", "2"]);
+    hub.suite().store(1);
+    hub.suite().subscribe();
+    hub.suite().divide_as_clusternet();
+    hub.suite().divide_by_room();
+    hub.bench = new;
+    hub.restart();
+    hub.suite().keeps_clusternets_shares();
+    hub.suite().divide_by_room();
+}
+
+#[test]
 fn newer_features_behave_as_documented_with_an_old_agent() {
     let Some((old, new)) = releases() else { return };
     let fleet = Fleet::start("features", &new, &old, "Pull");
