@@ -246,7 +246,7 @@ impl Case<'_> {
                 let release = marks::installed_by(self.live).filter(|it| self.hub.wants(it));
                 let is_marked = own == Some(KeepReason::Annotated) && application.keep.is_none();
                 let taken = release.filter(|_| may_move && (is_marked || own == Some(KeepReason::Adopted)));
-                let taken = taken.map(KeepReason::TakenOver);
+                let taken = taken.map(|it| KeepReason::TakenOver(it.into()));
                 taken.or(application.keep.clone()).or(own).map(Verdict::Release)
             }
         }
@@ -325,7 +325,7 @@ impl Case<'_> {
     /// Condition 1, as far as the member knows.
     fn taken(&self, member: &Member<'_>) -> Option<Verdict> {
         if let Holder::Present(holder) = member.holder {
-            return Some(Verdict::Release(KeepReason::TakenOver(holder.clone())));
+            return Some(Verdict::Release(KeepReason::TakenOver(holder.clone().into())));
         }
         let namespace = &self.id.key.namespace;
         let has_lost =

@@ -162,7 +162,7 @@ pub enum KeepReason {
     /// It holds data of this Team, which has lost the cluster or the namespace.
     TeamData(String),
     /// It now belongs to this release or StatefulSet.
-    TakenOver(ObjectId),
+    TakenOver(Box<ObjectId>),
     /// It holds data that would be retained, but must make room, or no deployer remains to delete it later.
     Retained,
     /// It holds data, and its application has gone back to an earlier revision.

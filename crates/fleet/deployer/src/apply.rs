@@ -230,7 +230,7 @@ impl Applier {
         desired: &Desired,
         resource: &ApiResource,
         description: &Value,
-        Context { exists, deployer }: Context<'_>,
+        context @ Context { exists, deployer }: Context<'_>,
         result: &mut Reconciled,
     ) -> bool {
         let id = &desired.id;
@@ -238,7 +238,7 @@ impl Applier {
             let live = member.get_opt(resource, id.key.namespace(), &id.key.name).await?;
             let mut live = live.map(desired::unmark_copy);
             let holder = match &mut live {
-                Some(live) => Box::pin(release_moves::take(member, desired, live, exists)).await?,
+                Some(live) => Box::pin(release_moves::take(member, desired, live, context)).await?,
                 None => None,
             };
             Ok((live, holder))

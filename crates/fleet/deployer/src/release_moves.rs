@@ -12,7 +12,7 @@ use k8s_client::{Client, ListOptions, ObjectKey, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::apply::DescriptionExists;
+use crate::apply::Context;
 use crate::desired::Desired;
 use crate::plan::{self, ObjectId};
 use crate::{Deployer, fields, release_drift, step};
@@ -28,7 +28,7 @@ pub(crate) async fn take(
     member: &Client,
     desired: &Desired,
     live: &mut Value,
-    exists: DescriptionExists<'_>,
+    Context { exists, deployer }: Context<'_>,
 ) -> Result<Option<ObjectKey>, k8s_client::Error> {
     // An object that a release has dropped has an owner, and still has Helm's fields.
     let is_applied = meta::annotation(live, fleet_api::annotations::APPLIED_HASH).is_some()
@@ -49,7 +49,9 @@ pub(crate) async fn take(
             meta::set_annotation(live, TAKEN_OVER, "true");
             if has_object(&stored, live) {
                 fields::helm::keep_marks(live);
-                return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
+                // A dropped release waits for the applications that take its objects.
+                let is_kept = exists(&owner) && !deployer.has_dropped_release(&owner, &stored.target());
+                return Ok((is_kept && !step::matches_content(desired, live)).then_some(owner));
             }
         }
     }

@@ -498,7 +498,7 @@ fn an_adopted_or_marked_object_that_moves_into_a_chart_passes_to_its_release() {
         let (mut world, live) = (World::default(), annotated(ours(kind, "a"), moved));
         assert_eq!(world.decide(Cause::Drop, &live), Verdict::Release(reason));
         world.hub.interests.push((release.clone(), Interest::Newest));
-        let taken = KeepReason::TakenOver(release.clone());
+        let taken = KeepReason::TakenOver(release.clone().into());
         assert_eq!(
             world.decide(Cause::Drop, &live),
             Verdict::Release(taken),

@@ -10,6 +10,7 @@ use super::Deployer;
 use super::deploy::Pass;
 use crate::outcome::{ObjectState, Problem};
 use crate::plan::ObjectId;
+use crate::release;
 
 /// A Description that must give up one object or, with `None`, all.
 pub(super) type Yielding = (ObjectKey, Option<ObjectId>);
@@ -59,6 +60,12 @@ impl Deployer {
                 .then(|| (other.clone(), (ours.0 == theirs.0).then(|| id.clone())))
         };
         conflicts.into_iter().filter_map(yielding).collect()
+    }
+
+    /// Returns whether a Helm Description that is not paused no longer lists a release.
+    pub(crate) fn has_dropped_release(&self, owner: &ObjectKey, release: &helm_plan::spec::Target) -> bool {
+        let is_listed = |it: &Value| release::for_description(it).contains(&release::id(release));
+        !self.is_paused(owner) && self.descriptions.get_key(owner).is_some_and(|it| !is_listed(&it))
     }
 
     /// Reports the objects that a commit has [given](crate::demand::Demand::has_given) to other applications as shared.

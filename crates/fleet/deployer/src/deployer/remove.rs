@@ -97,7 +97,7 @@ impl Deployer {
                     tracing::info!(description = %key, object = %id, why = %reason, "object kept");
                     record_kept(format!("{id} is not deleted: {reason}"));
                     if let deletion::KeepReason::TakenOver(holder) = reason {
-                        self.holders.send(holder).ok();
+                        self.holders.send(*holder).ok();
                     }
                 }
                 // A newer state of this Description has it again, and may be replaced before it is reconciled.

@@ -231,21 +231,21 @@ impl Pass<'_> {
                 let origin = meta::label(&left.secret, ORIGIN).unwrap_or(ADOPTED);
                 return Ok(Some(Claim::Granted(origin.to_owned())));
             }
-            if !lists(&ids(&stored), id) {
-                return Ok(None);
-            }
-            // A commit that moves it may reach this chart first.
             let demand = config.deployer.demand().await.map_err(PassError::Waiting)?;
             let mut owners = users.iter().filter_map(|it| meta::controller(it));
-            return Ok(Some(
-                if owners.any(|it| demand.are_peers(&it.name, description)) {
-                    Claim::Pending(format!(
-                        "belongs to release {other}; remove it from one of the charts"
-                    ))
-                } else {
-                    denied
-                },
-            ));
+            let is_peer = owners.any(|it| demand.are_peers(&it.name, description));
+            if !lists(&ids(&stored), id) {
+                // A marked object that has left a peer's chart has no owner, and may have the labels of a Flux root.
+                return Ok(is_peer.then(|| Claim::Granted(ADOPTED.to_owned())));
+            }
+            // A commit that moves it may reach this chart first.
+            return Ok(Some(if is_peer {
+                Claim::Pending(format!(
+                    "belongs to release {other}; remove it from one of the charts"
+                ))
+            } else {
+                denied
+            }));
         };
         let origin = stored.as_ref().map_or(ADOPTED, |it| markers::origin(sibling, it));
         Ok(Some(match self.rendering(meta::name(sibling)).await? {
