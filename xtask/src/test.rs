@@ -18,6 +18,8 @@ const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// The explorer's histories that always run. Among them are a rollback, an undo, a failed release, hooks and marks.
 const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878";
+/// Histories of `--commits` in which objects move into and out of charts across a rollback.
+const EXPLORER_COMMIT_SEEDS: &str = "170407674,195568023,857938090";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
 const LONG_TESTS: [&str; 45] = [
@@ -201,14 +203,9 @@ fn steps(crate_tests: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     real_kubernetes_and_lints()?;
     shell::step("the explorer", || {
         let (binary, port) = (binary(), shell::free_ports()?.to_string());
-        explore::run(&[
-            "--seeds",
-            EXPLORER_SEEDS,
-            "--binary",
-            &binary.to_string_lossy(),
-            "--port",
-            &port,
-        ])
+        let common = ["--binary", &binary.to_string_lossy(), "--port", &port];
+        explore::run(&[&["--seeds", EXPLORER_SEEDS], &common[..]].concat())?;
+        explore::run(&[&["--commits", "--seeds", EXPLORER_COMMIT_SEEDS], &common[..]].concat())
     })
 }
 

@@ -448,7 +448,7 @@ impl<'a> Driver<'a> {
             self.verdicts()
                 .find_map(|(member, verdict)| Some(failure(member, verdict.deletion?, Symptom::Deleted)))
         };
-        find()?;
+        find().filter(|_| !self.fleet.options.ignore_deletions)?;
         self.wait_until_quiet();
         find()
     }

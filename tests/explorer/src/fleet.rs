@@ -38,7 +38,7 @@ struct Process {
 }
 
 pub(crate) struct Fleet {
-    options: Options,
+    pub(crate) options: Options,
     processes: Mutex<Vec<Process>>,
     link: Mutex<outages::Link>,
     /// Held for writing while the hub restarts.

@@ -65,6 +65,9 @@ struct Options {
     /// Explore commits that change several applications, with roots, waves and relabels. With --real, a member also goes offline
     #[arg(long)]
     commits: bool,
+    /// Go on after a wrong deletion, to see what it does to the workloads
+    #[arg(long, requires = "commits")]
+    ignore_deletions: bool,
     /// End the hub with SIGKILL after every so many seconds, and start it again
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(10..))]
     kill_every: Option<u64>,

@@ -144,7 +144,12 @@ impl Planner<'_> {
         let earlier = before.iter().filter(|old| {
             is_failed(old) || own.iter().any(|it| it.key == old.key) || !has(&next.items, &old.key)
         });
-        promises.earlier = earlier.filter(|it| !it.is_hook()).cloned().collect();
+        // An application that succeeds may edit an object that it keeps, and that the failed one has too.
+        let is_kept = |old: &Item| others.iter().any(|it| it.key == old.key && it.place == old.place);
+        promises.earlier = earlier
+            .filter(|it| !it.is_hook() && !is_kept(it))
+            .cloned()
+            .collect();
         let added = |items: &[&Item]| {
             Vec::from_iter(items.iter().filter(|it| !has(before, &it.key)).copied().cloned())
         };
