@@ -228,7 +228,9 @@ impl Suite<'_> {
             wait_for("the replicas are as they should be", LIMIT, || {
                 let deployment = kubectl.json(&format!("-n suite deployment {name}"))?;
                 let (wanted, status) = (&deployment["spec"]["replicas"], &deployment["status"]);
-                if *wanted == json!(expected) && status["readyReplicas"] == json!(expected) {
+                if *wanted == json!(expected)
+                    && status["readyReplicas"].as_u64().unwrap_or(0) == u64::from(expected)
+                {
                     Ok(())
                 } else {
                     Err(format!("{cluster}: {wanted} of {name} are wanted, {status}"))

@@ -91,9 +91,18 @@ impl<'a> DataLoss<'a> {
         }
     }
 
-    /// Returns the clusters that a Subscription will be bound to. `scheduler` is `None` if the clusters are unknown, and
-    /// a Subscription that selects in another way is then assumed to lose all.
-    fn clusters_after(&self, subscription: &Value, scheduler: Option<&Preview<'_>>) -> BTreeSet<String> {
+    /// Returns the scheduler with the clusters as they will be, or `None` if they are unknown.
+    fn scheduler(&self, clusters: &[Value]) -> Option<Preview<'_>> {
+        let remaining = clusters
+            .iter()
+            .chain(&self.edited)
+            .filter(|it| !self.deleted.contains(&namespaced_name(it)));
+        (!clusters.is_empty()).then(|| Preview::new(self.before, remaining, &self.tenancy))
+    }
+
+    /// Returns a Subscription with the binding that it will have. Without a scheduler, one that selects in another way is
+    /// assumed to lose all clusters.
+    fn scheduled(&self, subscription: &Value, scheduler: Option<&Preview<'_>>) -> Value {
         let before = self.before.iter().find(|it| is_same_object(it, subscription));
         let placing = |it: &Value| {
             let mut spec = it["spec"].clone();
@@ -106,15 +115,49 @@ impl<'a> DataLoss<'a> {
         let is_unaffected = self.edited.is_empty()
             && self.deleted.is_empty()
             && before.is_some_and(|it| placing(it) == placing(subscription));
-        let mut bound = match scheduler.filter(|_| !is_unaffected) {
-            Some(scheduler) => scheduler.bound(&after),
-            None if before.is_some_and(|it| subscribers(it) == subscribers(subscription)) => {
-                bound(&after).collect()
+        match scheduler.filter(|_| !is_unaffected) {
+            Some(scheduler) => scheduler.scheduled(&after),
+            None if before.is_some_and(|it| subscribers(it) == subscribers(subscription)) => after,
+            None => Value::Null,
+        }
+    }
+
+    fn clusters_after(&self, subscription: &Value, scheduler: Option<&Preview<'_>>) -> BTreeSet<String> {
+        let scheduled = self.scheduled(subscription, scheduler);
+        bound(&scheduled)
+            .filter(|it| !self.deleted.contains(it) && !self.leaves_team(subscription, it))
+            .collect()
+    }
+
+    /// Returns the divided StatefulSets whose replicas move, each with its Subscription and the clusters that give some up.
+    fn scaled_down(&self, clusters: &[Value]) -> Vec<(&Value, Feed, BTreeSet<String>)> {
+        let (scheduler, mut found) = (self.scheduler(clusters), Vec::new());
+        for before in self
+            .before
+            .iter()
+            .filter(|it| Subscription::view(it).is_dividing())
+        {
+            let Some(after) = self.after.iter().find(|it| is_same_object(it, before)) else {
+                continue;
+            };
+            let after = self.scheduled(after, scheduler.as_ref());
+            for feed in Feed::all_from_spec(before)
+                .into_iter()
+                .filter(|it| it.kind == "StatefulSet")
+            {
+                let [old, new] = [before, &after].map(|it| {
+                    BTreeMap::from_iter(
+                        bound(it).zip(Subscription::view(it).status().replicas().at(&feed.key())),
+                    )
+                });
+                let givers = old
+                    .into_iter()
+                    .filter(|(cluster, share)| new.get(cluster).is_some_and(|it| it < share));
+                let givers = BTreeSet::from_iter(givers.map(|it| it.0));
+                found.extend((!givers.is_empty()).then_some((before, feed, givers)));
             }
-            None => BTreeSet::new(),
-        };
-        bound.retain(|it| !self.deleted.contains(it) && !self.leaves_team(subscription, it));
-        bound
+        }
+        found
     }
 
     fn is_outside_team(&self, subscription: &Value, cluster: &Value) -> bool {
@@ -139,11 +182,7 @@ impl<'a> DataLoss<'a> {
     fn lost(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
         let data =
             |it: &Value| Vec::from_iter(Feed::all_from_spec(it).into_iter().filter(needs_confirmation));
-        let remaining = clusters
-            .iter()
-            .chain(&self.edited)
-            .filter(|it| !self.deleted.contains(&namespaced_name(it)));
-        let scheduler = (!clusters.is_empty()).then(|| Preview::new(self.before, remaining, &self.tenancy));
+        let scheduler = self.scheduler(clusters);
         let after = self
             .after
             .iter()
@@ -246,17 +285,41 @@ impl<'a> DataLoss<'a> {
             if is_protected {
                 continue;
             }
-            let names = clusters.iter().filter_map(|it| it.rsplit('/').next());
-            let mut names: Vec<String> = names.map(str::to_owned).collect();
-            names.sort();
-            if names.len() > MAX_NAMED_CLUSTERS {
-                let more = names.split_off(MAX_NAMED_CLUSTERS).len();
-                names.push(format!("{more} more"));
+            lines.push(format!("{} (in {})", describe(&feed), names(&clusters)));
+        }
+        for (user, feed, clusters) in losses.scaled_down(&clusters) {
+            let template = applied::get(
+                &hub.for_application(&SubscriptionName::of(user)),
+                &discovery,
+                &feed,
+            )
+            .await;
+            let deletes_claims =
+                |it: &Value| it["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete";
+            if template.is_ok_and(|it| it.as_ref().is_some_and(deletes_claims)) {
+                lines.push(format!(
+                    "the claims of the replicas of {feed} that move away (in {})",
+                    names(&clusters)
+                ));
             }
-            lines.push(format!("{} (in {})", describe(&feed), names.join(", ")));
         }
         Ok(lines)
     }
+}
+
+fn names(clusters: &BTreeSet<String>) -> String {
+    let mut names = Vec::from_iter(
+        clusters
+            .iter()
+            .filter_map(|it| it.rsplit('/').next())
+            .map(str::to_owned),
+    );
+    names.sort();
+    if names.len() > MAX_NAMED_CLUSTERS {
+        let more = names.split_off(MAX_NAMED_CLUSTERS).len();
+        names.push(format!("{more} more"));
+    }
+    names.join(", ")
 }
 
 pub fn is_kept(object: &Value) -> bool {
@@ -430,6 +493,33 @@ mod tests {
                 &cluster(name, edit),
             );
             assert_eq!(!losses.lost(&clusters).is_empty(), is_lost, "{row}");
+        }
+    }
+
+    #[test]
+    fn finds_the_stateful_sets_whose_replicas_move() {
+        let clusters = ["a", "b"].map(|name| object("ManagedCluster", name, json!({})));
+        let mut app = subscription("app", "StatefulSet", json!({}), "ab");
+        app["spec"]["schedulingStrategy"] = json!("Dividing");
+        app["spec"]["subscribers"][0]["weight"] = json!(1);
+        app["spec"]["dividingScheduling"] = json!({"type": "Dynamic"});
+        app["status"]["replicas"] = json!({"v1/StatefulSet/n/x": [4, 0]});
+        for (dividing, moves) in [
+            (json!({"type": "Static"}), true),
+            (
+                json!({"type": "Dynamic", "dynamicDividing": {"minClusters": 2}}),
+                true,
+            ),
+            (
+                json!({"type": "Dynamic", "dynamicDividing": {"strategy": "Binpack"}}),
+                false,
+            ),
+        ] {
+            let (mut losses, mut edited) = (DataLoss::new(std::slice::from_ref(&app)), app.clone());
+            edited["spec"]["dividingScheduling"] = dividing.clone();
+            losses.write(Some(&app), &edited);
+            let givers = Vec::from_iter(losses.scaled_down(&clusters).into_iter().flat_map(|it| it.2));
+            assert_eq!(givers, Vec::from_iter(moves.then_some("n/a")), "{dividing}");
         }
     }
 

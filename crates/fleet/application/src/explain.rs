@@ -116,10 +116,7 @@ impl Explanation {
             .as_ref()
             .filter(|_| subscription.strategy == Strategy::DynamicDividing)
         {
-            let (requests, asked) = (
-                predict::requests(&subscription, inventory),
-                worth_predicting(&snapshot),
-            );
+            let (requests, asked) = (predict::requests(inventory), worth_predicting(&snapshot));
             reserved = reservations(lister, &clusters, now).await?;
             predictions = scheduler::predict(&hub.client, &profile.predictor, &requests, &asked).await;
         }

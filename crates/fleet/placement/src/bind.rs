@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::fleet::by_text;
 use crate::interner::KeyInterner;
 use crate::model::{Bound, ClusterKey};
+use crate::subgroups::History;
 
 /// The clusters that a Subscription is bound to, and their replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -18,6 +19,8 @@ pub struct Binding<'a> {
     spec_hash: u64,
     /// See [`Bound::weights_hash`].
     weights_hash: Option<u64>,
+    /// `None` leaves it as it is.
+    pub(crate) history: Option<History>,
 }
 
 impl<'a> Binding<'a> {
@@ -40,6 +43,7 @@ impl<'a> Binding<'a> {
             clusters: order.into_iter().map(|index| clusters[index]).collect(),
             spec_hash,
             weights_hash: None,
+            history: None,
         }
     }
 
@@ -50,6 +54,7 @@ impl<'a> Binding<'a> {
             replicas: BTreeMap::new(),
             spec_hash,
             weights_hash: None,
+            history: None,
         }
     }
 
@@ -117,6 +122,13 @@ impl<'a> Binding<'a> {
         set("weightsHash", bound.weights_hash == self.weights_hash, &|| {
             json!(self.weights_hash)
         });
+        if let Some(History { order, standbys }) = &self.history {
+            let list = |list: &[String]| json!(Some(list).filter(|it| !it.is_empty()));
+            set("bindingOrder", bound.history.order == *order, &|| list(order));
+            set("standbyClusters", bound.history.standbys == *standbys, &|| {
+                list(standbys)
+            });
+        }
         let replicas = self.replicas_patch(bound);
         if !replicas.is_empty() {
             patch.insert("replicas".to_owned(), Value::Object(replicas));

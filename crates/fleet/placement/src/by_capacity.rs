@@ -10,9 +10,10 @@ use crate::fleet::Slot;
 use crate::model::{ClusterKey, Inventory};
 use crate::outage::Outages;
 use crate::plan::Division;
-use crate::predict;
+use crate::reservations::{self, Footprint};
 use crate::shares::Shares;
 use crate::taints::{self, Taint};
+use crate::{constraints, predict};
 
 /// The maximum number of clusters that a failure lists.
 const MAX_EXAMPLES: usize = 3;
@@ -89,6 +90,51 @@ impl<'a> CurrentShares<'a> {
     }
 }
 
+/// While replicas are missing, moves the clusters that run the workloads already to the front of a subgroup's ranking,
+/// followed by those that hold them all. Returns the clusters whose predictions that needs first.
+pub(crate) fn rank<'a>(
+    snapshot: &Snapshot<'a>,
+    inventory: &Inventory,
+    outages: &Outages<'_>,
+    current: &CurrentShares<'a>,
+    ranked: &mut [Slot],
+) -> Result<(), Vec<&'a ClusterKey>> {
+    if !dynamic::needs_capacity(&current.kept, inventory) {
+        return Ok(());
+    }
+    let key = |slot: &Slot| &snapshot.clusters.cluster(*slot).key;
+    let mut asked = suspects(snapshot, inventory, outages, &current.kept);
+    asked.extend(ranked.iter().map(key).filter(|it| outages.can_take(it)));
+    asked.retain(|it| !snapshot.predictions.contains_key(*it));
+    if !asked.is_empty() {
+        return Err(Vec::from_iter(asked));
+    }
+    let fit = |slot: &Slot| {
+        let capacity = snapshot.predictions.get(key(slot))?.as_ref().ok()?;
+        let claims = snapshot.reserved.get(key(slot)).map_or(&[][..], Vec::as_slice);
+        let feeds = || {
+            inventory
+                .feeds
+                .iter()
+                .zip(capacity)
+                .filter_map(|(entry, it)| Some((entry, it.as_ref()?)))
+        };
+        let loads = feeds().map(|(entry, estimate)| {
+            let room = estimate
+                .room()
+                .saturating_sub(reservations::displaced(&Footprint::of(entry), claims));
+            constraints::load(entry.desired.unwrap_or(0), room)
+        });
+        let is_running = feeds().any(|it| it.1.pods.is_some_and(|it| it.scheduled > 0));
+        Some((
+            !is_running,
+            loads.fold(0, u64::saturating_add).max(constraints::FULL),
+        ))
+    };
+    ranked.sort_by_cached_key(|slot| fit(slot).unwrap_or((true, u64::MAX)));
+    Ok(())
+}
+
 /// Divides among the clusters that can take replicas, which must be in key order, or requests their predictions.
 pub(crate) fn decide<'a>(
     snapshot: &Snapshot<'a>,
@@ -159,7 +205,7 @@ fn suspects<'a>(
     let feeds = inventory
         .feeds
         .iter()
-        .filter(|it| predict::is_rescheduled(subscription, it));
+        .filter(|it| subscription.reschedules && predict::has_replica_pods(it));
     let unready = feeds.flat_map(|entry| {
         let feed = entry.feed.key();
         let shares = kept.clusters().iter().copied().zip(kept.replicas(&feed));

@@ -19,7 +19,7 @@ use crate::shares::Shares;
 /// The most replicas of a feed that one decision places. The rest follows in later ones.
 pub(crate) const MAX_STEPS: u32 = 100_000;
 /// The load of replicas that exactly fill a cluster.
-const FULL: u64 = 1 << 32;
+pub(crate) const FULL: u64 = 1 << 32;
 
 /// What a Subscription's `dynamicDividing` asks for beyond a plain `Spread`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +55,8 @@ struct Spread {
 pub(crate) struct Row<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) replicas: u32,
+    /// Whether a subscriber still matches it.
+    pub(crate) is_selected: bool,
     /// Whether it has replicas of any feed.
     pub(crate) is_used: bool,
     /// How many more fit, or `None` if it is no candidate.
@@ -223,15 +225,23 @@ impl Constraints {
         let mut room_to_open = self.room_to_open(&free, &is_used, count);
         for rest in (1..=count).rev().take(MAX_STEPS as usize) {
             let limits = topology.limits();
+            let load = |index: usize| load(rest, free[index]).saturating_add(rows[index].other_load);
+            // The last cluster that `maxClusters` allows must also hold the other feeds, if any does.
+            let is_last = is_used.iter().filter(|it| **it).count() + 1 == self.max_clusters;
+            let needs_all = is_last
+                && (0..rows.len())
+                    .any(|it| !is_used[it] && load(it) <= FULL && topology.is_below(it, &limits));
             let is_allowed = |index: &usize| {
                 free[*index] > 0
-                    && (is_used[*index] || room_to_open.is_some_and(|it| u64::from(free[*index]) >= it))
+                    && (is_used[*index]
+                        || room_to_open.is_some_and(|it| u64::from(free[*index]) >= it)
+                            && (!needs_all || load(*index) <= FULL))
                     && topology.is_below(*index, &limits)
             };
             let priority = |index: &usize| {
                 let (row, index) = (&rows[*index], *index);
                 let is_needed = active < self.min_clusters && row.replicas + added[index] == 0;
-                let load = load(rest, free[index]).saturating_add(row.other_load);
+                let load = load(index);
                 // A cluster that holds all the rest ends the search, so the score may choose among those.
                 let packing = self
                     .is_binpack
@@ -296,6 +306,7 @@ impl Constraints {
                 let share = Quotient::webster(row.replicas.into(), left(index) - 1);
                 (
                     is_spare,
+                    !row.is_selected,
                     hard,
                     Reverse(preferences[index]),
                     soft,

@@ -104,6 +104,8 @@ pub enum Obstacle {
     /// Replicas wait for a reservation to end.
     #[error("capacity is reserved for replicas that their clusters have not reported yet")]
     Reserved,
+    #[error("maxClusters or topologySpreadConstraints keep replicas from a cluster that has capacity")]
+    Constrained,
     #[error("{feed} is in {used} cluster(s), and no further one has capacity for minClusters, {min}")]
     TooFewClusters { feed: String, used: usize, min: usize },
     #[error("replicas are in {used} clusters, and cannot be moved into maxClusters, {max}")]

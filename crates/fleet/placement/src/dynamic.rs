@@ -83,6 +83,7 @@ impl<'a, 'b> Assigner<'a, 'b> {
             if entry.desired.is_none() {
                 self.shares.add_undivided(&key);
             } else if missing > 0 || self.shares.get(&key).is_none() {
+                let count = count - self.adopt(feed, count);
                 let rest = count - self.grow(feed, count, None);
                 unscheduled.extend((rest > 0).then_some((key, rest)));
             } else if missing < 0 {
@@ -191,7 +192,7 @@ impl<'a, 'b> Assigner<'a, 'b> {
         if is_kept {
             *self = changed;
         } else {
-            self.obstacles = changed.obstacles;
+            self.obstacles.extend(changed.obstacles.take(&Obstacle::Reserved));
         }
         is_kept
     }
@@ -203,6 +204,29 @@ impl<'a, 'b> Assigner<'a, 'b> {
         let moved = self.grow(feed, count, Some(from));
         self.shares.add(&key, &[from], &[i64::from(count - moved)]);
         moved
+    }
+
+    /// Adds up to `count` replicas where their pods run already, and returns how many. The status lacks those after a
+    /// revert that a Rollout has held, in a paused cluster, and for a Subscription that replaces another.
+    fn adopt(&mut self, feed: usize, count: u32) -> u32 {
+        let entry = &self.inventory.feeds[feed];
+        let (key, mut rest) = (entry.feed.key(), count);
+        for Candidate {
+            key: cluster,
+            capacity,
+        } in self.candidates
+        {
+            let pods = capacity.get(feed).and_then(|it| it.as_ref()?.pods);
+            let Some(running) = pods.map(|it| it.scheduled).filter(|it| *it > 0) else {
+                continue;
+            };
+            // A rolling update has more pods than replicas.
+            let share = Some(self.shares.share(&key, cluster)).filter(|it| *it == 0 || entry.stateful);
+            let adopted = share.map_or(0, |it| running.saturating_sub(it).min(rest));
+            self.shares.add(&key, &[cluster], &[adopted.into()]);
+            rest -= adopted;
+        }
+        count - rest
     }
 
     /// Adds up to `count` replicas, and returns how many fit.
@@ -222,6 +246,9 @@ impl<'a, 'b> Assigner<'a, 'b> {
             let mut added = self.constraints().grow(&self.rows(feed, &free), count);
             added.truncate(self.candidates.len());
             let wanted = total(&added);
+            if wanted < total(&free).min(constraints::MAX_STEPS) {
+                self.obstacles.insert(Obstacle::Constrained);
+            }
             // Reservations overestimate, and replicas stay where they are placed. So they wait for the exact figure
             // rather than go to a cluster that is less preferred.
             if added.iter().zip(&unreserved).any(|(added, room)| added > room) {
@@ -243,7 +270,13 @@ impl<'a, 'b> Assigner<'a, 'b> {
 
     fn shrink(&mut self, feed: usize, count: u32) {
         let key = self.inventory.feeds[feed].feed.key();
-        if self.is_proportional() || count > constraints::MAX_STEPS {
+        let mut used = self
+            .shares
+            .used()
+            .into_keys()
+            .filter_map(|it| self.snapshot.clusters.get(it));
+        let are_selected = used.all(|it| self.snapshot.subscription.matches(&it.labels));
+        if self.is_proportional() && are_selected || count > constraints::MAX_STEPS {
             let changes = divide::by_capacity(-i64::from(count), &self.shares.replicas(&key));
             let clusters = self.shares.clusters().to_vec();
             return self.shares.add(&key, &clusters, &changes);
@@ -306,8 +339,10 @@ impl<'a, 'b> Assigner<'a, 'b> {
                 let estimate = candidate.and_then(|it| it.1.capacity.get(*other)?.as_ref());
                 constraints::load(*count, estimate.map_or(0, Estimate::room))
             };
+            let cluster = self.snapshot.clusters.get(key)?;
             Some(Row {
-                cluster: self.snapshot.clusters.get(key)?,
+                cluster,
+                is_selected: self.snapshot.subscription.matches(&cluster.labels),
                 replicas: shares.get(key).copied().unwrap_or(0),
                 is_used: used.contains_key(key),
                 room: candidate.map(|(index, _)| free.get(index).copied().unwrap_or(0)),

@@ -26,22 +26,18 @@ pub mod outage;
 pub mod plan;
 pub mod predict;
 pub mod preview;
-#[cfg(test)]
-mod properties;
 pub mod queue;
 pub mod quota;
 pub mod reported;
 pub mod reservations;
 pub mod rules;
 pub mod sampling;
-#[cfg(test)]
-mod scenarios;
 pub mod score;
 pub mod shares;
-mod subgroups;
+pub mod subgroups;
 pub mod taints;
 #[cfg(test)]
-mod test_hub;
+mod tests;
 mod weighted;
 pub mod workload;
 

@@ -22,6 +22,7 @@ use crate::interner::KeyInterner;
 use crate::outage::Health;
 use crate::predict::Predictor;
 use crate::reported::Reported;
+use crate::subgroups::History;
 use crate::taints::{Taint, Toleration};
 
 /// A ManagedCluster's namespace and name; its text form is what `status.bindingClusters` holds.
@@ -207,6 +208,7 @@ pub struct Bound {
     pub spec_hash: Option<u64>,
     /// `weightsHash`: the weights that the shares belong to, if the shares do not show that.
     pub weights_hash: Option<u64>,
+    pub history: History,
     /// `reservedUntil`.
     pub reserved_until: Option<Timestamp>,
     /// `schedulerRules`.
@@ -242,6 +244,10 @@ impl Bound {
             replicas,
             spec_hash: unsigned(status.spec_hash()),
             weights_hash: unsigned(status.weights_hash()),
+            history: History {
+                order: status.binding_order().iter().map(str::to_owned).collect(),
+                standbys: status.standby_clusters().iter().map(str::to_owned).collect(),
+            },
             reserved_until: status.reserved_until().and_then(|it| it.parse().ok()),
             rules: status.scheduler_rules().json().clone(),
             desired_releases: unsigned(status.desired_releases()),

@@ -126,15 +126,21 @@ fn try_schedule<'a>(
     let (mut ranked, totals) = (evaluation.feasible.clone(), evaluation.totals(snapshot));
     if subscription.by_sub_group {
         ranked.sort_by_key(|slot| Reverse(totals.get(slot)));
+        if let Division::ByCapacity(inventory) = division
+            && let Err(unpredicted) = by_capacity::rank(snapshot, inventory, outages, &current, &mut ranked)
+        {
+            return Decision::Predict(unpredicted);
+        }
     }
-    evaluation.chosen = match subgroups::select(snapshot, ranked) {
-        Ok(chosen) => chosen,
-        Err(Failure::EmptySubGroups(_)) if !current.is_empty() => Vec::new(),
+    let history;
+    (evaluation.chosen, history) = match subgroups::select(snapshot, outages, &ranked) {
+        Ok(selected) => selected,
+        Err(Failure::EmptySubGroups(_)) if !current.is_empty() => Default::default(),
         Err(failure) => return Decision::Failed(failure),
     };
     let mut chosen = evaluation.chosen.clone();
     let cluster = |slot: &Slot| snapshot.clusters.cluster(*slot);
-    match division {
+    let mut decision = match division {
         Division::Undivided => {
             snapshot.clusters.sort_by_text(&mut chosen);
             let keys = chosen.iter().map(|slot| &cluster(slot).key).collect();
@@ -165,7 +171,11 @@ fn try_schedule<'a>(
             findings.obstacles.extend(obstacles);
             decision
         }
+    };
+    if let Decision::Bind { binding, .. } = &mut decision {
+        binding.history = Some(history.of(binding));
     }
+    decision
 }
 
 /// How a Subscription's feeds are divided.

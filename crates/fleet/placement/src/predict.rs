@@ -7,7 +7,7 @@
 use fleet_api::clusters::ManagedCluster;
 use serde_json::{Value, json};
 
-use crate::model::{Inventory, InventoryFeed, Subscription};
+use crate::model::{Inventory, InventoryFeed};
 use crate::workload::PodCounts;
 
 /// The path below a predictor's address.
@@ -114,13 +114,13 @@ fn is_safe_url((scheme, rest): (&str, &str)) -> bool {
         && rest.split('/').all(|segment| !matches!(segment, "." | ".."))
 }
 
-/// Returns whether a feed's unschedulable replicas move. A Job's share cannot change.
-pub(crate) fn is_rescheduled(subscription: &Subscription, entry: &InventoryFeed) -> bool {
-    subscription.reschedules && !entry.feed.api_version.starts_with("batch/")
+/// Returns whether a feed's pods are its replicas. A Job's are not, and its share cannot change.
+pub(crate) fn has_replica_pods(entry: &InventoryFeed) -> bool {
+    !entry.feed.api_version.starts_with("batch/")
 }
 
 /// Returns the request for each feed, or `None` for one that is not divided.
-pub fn requests(subscription: &Subscription, inventory: &Inventory) -> Vec<Option<Vec<u8>>> {
+pub fn requests(inventory: &Inventory) -> Vec<Option<Vec<u8>>> {
     let request = |entry: &InventoryFeed| {
         entry.desired?;
         let mut body = request_body(&entry.requirements);
@@ -131,7 +131,7 @@ pub fn requests(subscription: &Subscription, inventory: &Inventory) -> Vec<Optio
         {
             body[field] = entry.pods[field].clone();
         }
-        if is_rescheduled(subscription, entry) {
+        if has_replica_pods(entry) {
             body["workload"] = json!(entry.feed.name);
         }
         Some(body.to_string().into_bytes())

@@ -11,6 +11,9 @@ use crate::{
     prune_binding,
 };
 
+/// A capacity that exceeds any demand.
+pub const UNLIMITED: u32 = 1 << 30;
+
 /// The scheduler, with the clusters as they will be.
 #[derive(Debug)]
 pub struct Preview<'a> {
@@ -37,17 +40,19 @@ impl<'a> Preview<'a> {
 
     /// Returns the clusters, as `NAMESPACE/NAME`, that a Subscription with its current status will be bound to.
     pub fn bound(&self, object: &Value) -> BTreeSet<String> {
-        let current = || {
-            fleet_api::apps::Subscription::view(object)
-                .status()
-                .binding_clusters()
-                .iter()
-                .map(str::to_owned)
-                .collect()
-        };
+        let scheduled = self.scheduled(object);
+        let bound = fleet_api::apps::Subscription::view(&scheduled)
+            .status()
+            .binding_clusters();
+        bound.iter().map(str::to_owned).collect()
+    }
+
+    /// Returns a Subscription with the binding that it will have, at its current totals and with unlimited capacity.
+    pub fn scheduled(&self, object: &Value) -> Value {
+        let mut scheduled = object.clone();
         let parsed = self.config.subscription(object, &mut KeyInterner::default());
         let Ok(subscription) = parsed.and_then(|it| it.confine(self.tenancy)) else {
-            return current();
+            return scheduled;
         };
         // Another scheduler is assumed to decide as the default one.
         let (default, inventory) = (Profile::new(""), inventory(&subscription));
@@ -62,8 +67,8 @@ impl<'a> Preview<'a> {
         let mut decision = decide(&snapshot).decision;
         let mut predictions = BTreeMap::new();
         if let Decision::Predict(clusters) = &decision {
-            // Capacity decides only the shares.
-            predictions.extend(clusters.iter().map(|it| ((*it).clone(), Ok(Vec::new()))));
+            let unlimited = vec![Some(UNLIMITED.into()); inventory.feeds.len()];
+            predictions.extend(clusters.iter().map(|it| ((*it).clone(), Ok(unlimited.clone()))));
             decision = decide(&Snapshot {
                 predictions: &predictions,
                 ..snapshot
@@ -75,9 +80,10 @@ impl<'a> Preview<'a> {
         } else {
             prune_binding(&snapshot)
         };
-        binding.map_or_else(current, |it| {
-            it.clusters().iter().map(ToString::to_string).collect()
-        })
+        if let Some(patch) = binding.and_then(|it| it.patch(&subscription.bound)) {
+            machinery::patch::merge_patch(&mut scheduled, &patch);
+        }
+        scheduled
     }
 }
 

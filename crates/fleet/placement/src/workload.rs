@@ -25,7 +25,7 @@ pub struct PodCounts {
 
 #[derive(Debug, Clone, Default)]
 pub struct Workload {
-    /// Its name and its pods' labels, if the scheduler asks for [`PodCounts`].
+    /// Its name and its pods' labels, if the scheduler has sent them.
     counted: Option<(String, LabelSelector)>,
     /// The topology key and selector of each required anti-affinity term that matches its own pods.
     anti_affinity: Vec<(String, LabelSelector)>,

@@ -528,7 +528,7 @@ impl<'a> Scheduler<'a> {
         let action = Action::from_decision(placement.decision, &placement.obstacles, bind, &snapshot);
         if let Action::Predict(clusters) = action {
             let inventory = inventory.unwrap_or_default();
-            let requests = predict::requests(subscription, &inventory);
+            let requests = predict::requests(&inventory);
             let round = PredictionRound {
                 cycle,
                 inventory,

@@ -34,8 +34,6 @@ use crate::Error;
 
 /// The UID of an object that does not exist yet.
 const PLACEHOLDER_UID: &str = "new";
-/// A capacity that exceeds any demand.
-const UNLIMITED_CAPACITY: u32 = 1 << 30;
 
 /// The hub's objects that the simulation of a Subscription reads.
 #[derive(Default)]
@@ -509,7 +507,7 @@ fn replica_ranges(
         let prediction = |key: &&ClusterKey| (ClusterKey::clone(key), Ok(vec![Some(capacity.into()); feeds]));
         queried.iter().map(prediction).collect()
     };
-    let (none, unlimited) = (predictions_for(0), predictions_for(UNLIMITED_CAPACITY));
+    let (none, unlimited) = (predictions_for(0), predictions_for(placement::preview::UNLIMITED));
     let (Some((min_binding, unplaced)), Some((max_binding, _))) =
         (bind_with(snapshot, &none), bind_with(snapshot, &unlimited))
     else {
@@ -518,6 +516,13 @@ fn replica_ranges(
         ));
         return Ranges::new();
     };
+    if unplaced.is_empty() && min_binding != max_binding {
+        let remark =
+            "Replicas move to meet minClusters or maxClusters. Free capacity decides between which clusters.";
+        notes.push(Note::Remark(remark.to_owned()));
+        write_binding(after, &max_binding);
+        return Ranges::new();
+    }
     for entry in snapshot.inventory.into_iter().flat_map(|it| &it.feeds) {
         if let Some(count) = unplaced.get(&entry.feed.key()) {
             notes.push(Note::Remark(format!(

@@ -195,6 +195,12 @@ pub struct SubscriptionStatus {
     /// Hash of the weights that `replicas` belongs to. Set only while the shares continue from Clusternet's rounding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weights_hash: Option<i64>,
+    /// With subgroups: the bound clusters, longest bound first. Unset if that is the order of `bindingClusters`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub binding_order: Vec<String>,
+    /// With subgroups: the clusters that were bound beyond a group's size, in place of one that was not ready.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standby_clusters: Vec<String>,
     /// Until when capacity is reserved for replicas that their clusters have not reported, in RFC 3339 format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved_until: Option<String>,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::test_hub::{TestHub, dynamic, member, prefer, with_rules};
+use super::hub::{TestHub, dynamic, member, prefer, with_rules};
 
 const ZONES: usize = 3;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::hub::{TestHub, member, prefer, with_rules};
 use crate::reservations::{self, Reservations};
 use crate::rules::RuleCache;
-use crate::test_hub::{TestHub, member, prefer, with_rules};
 use crate::workload::PodCounts;
 use crate::{Obstacle, Subscription};
 
@@ -118,6 +118,12 @@ fn the_feeds_of_a_subscription_share_capacity_and_max_clusters() {
     assert_eq!(hub.obstacles, [Obstacle::Reserved]);
     let mut hub = TestHub::dynamic(&json!({"maxClusters": 1}), &["a 9", "b 9"], &[3, 3]);
     assert_eq!(hub.place(), "a3 b0 | a3 b0");
+    let details = json!({"maxClusters": 1, "preferredClusters": [prefer("site", "dc", 1)]});
+    let mut hub = TestHub::dynamic(&details, &["a 4 site=dc", "b 9"], &[3, 3]);
+    assert_eq!(hub.place(), "a0 b3 | a0 b3");
+    hub.totals[0] = 12;
+    hub.decide();
+    assert_eq!(hub.obstacles, [Obstacle::Constrained]);
 }
 
 #[test]
@@ -339,4 +345,72 @@ fn a_relabel_evaluates_the_rules_for_that_cluster_only() {
     hub.subscription["metadata"]["labels"] = json!({"x": "2"});
     hub.decide_with(&fleet, Some(&cache));
     assert_eq!((cache.evaluated(), hub.shares(0).len()), (7, 1));
+}
+
+#[test]
+fn a_smaller_subgroup_keeps_the_clusters_that_were_bound_first() {
+    for names in [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]] {
+        let mut hub = TestHub::new(&subgroups(&[("eu", 1)]), &[], &[1]);
+        let resize = |hub: &mut TestHub, size: usize| {
+            hub.subscription["spec"]["subscribers"][0]["subGroupStrategy"]["minClusters"] = json!(size);
+            hub.place()
+        };
+        let grown = [0, 1, 2].map(|index| {
+            hub.members.push(member(&format!("{} 0 eu=1", names[index])));
+            resize(&mut hub, index + 1)
+        });
+        assert_eq!(
+            [resize(&mut hub, 2), resize(&mut hub, 1)],
+            [grown[1].clone(), grown[0].clone()]
+        );
+    }
+}
+
+#[test]
+fn a_subgroup_fails_over_to_a_standby_and_keeps_both() {
+    for (kind, afterwards) in [("Static", "a2 b2"), ("Dynamic", "a0 b4")] {
+        let mut spec = subgroups(&[("eu", 1)]);
+        spec["subscribers"][0]["weight"] = json!(1);
+        (spec["schedulingStrategy"], spec["dividingScheduling"]) = (json!("Dividing"), json!({"type": kind}));
+        let mut hub = TestHub::new(&spec, &["a 9 eu=1", "b 9 eu=1", "c 9 eu=1"], &[4]);
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": "data"});
+        hub.subscription["spec"]["feeds"]
+            .as_array_mut()
+            .unwrap()
+            .push(claim);
+        assert_eq!(hub.place(), "a4");
+        hub.members[0].object["spec"]["taints"] =
+            json!([{"key": fleet_api::reasons::TAINT_UNSCHEDULABLE, "effect": "NoSchedule"}]);
+        assert_eq!([hub.place(), hub.place()], ["a0 b4"; 2], "{kind}");
+        hub.members[0].object["spec"]["taints"].take();
+        assert_eq!([hub.place(), hub.place()], [afterwards; 2], "{kind}");
+        hub.members.remove(0);
+        assert_eq!(hub.place(), "b4", "{kind}");
+        assert!(hub.subscription["status"]["standbyClusters"].is_null());
+    }
+}
+
+#[test]
+fn replicas_go_where_they_run_already_and_a_subgroup_where_they_fit() {
+    let mut by_group = subgroups(&[("eu", 1)]);
+    machinery::patch::merge_patch(&mut by_group, &super::hub::dynamic(&json!({})));
+    let members = ["a 1 eu=1", "b 9 eu=1", "c 0 eu=1"];
+    assert_eq!(TestHub::new(&by_group, &members, &[3]).place(), "b3");
+    for (spec, expected) in [(by_group, "c3"), (super::hub::dynamic(&json!({})), "a0 b0 c3")] {
+        let mut hub = TestHub::new(&spec, &members, &[3]);
+        hub.members[2].pods = Some(PodCounts {
+            scheduled: 3,
+            unschedulable: 0,
+        });
+        assert_eq!(hub.place(), expected);
+    }
+}
+
+#[test]
+fn a_scale_down_first_empties_the_clusters_that_no_longer_match() {
+    let mut hub = TestHub::dynamic(&json!({}), &["a 9 eu=1", "b 9", "c 9 eu=1"], &[9]);
+    assert_eq!(hub.place(), "a3 b3 c3");
+    hub.subscription["spec"]["subscribers"][0]["clusterAffinity"] = json!({"matchLabels": {"eu": "1"}});
+    hub.totals[0] = 4;
+    assert_eq!(hub.place(), "a2 b0 c2");
 }

@@ -1,0 +1,5 @@
+//! Tests of whole decisions over time.
+
+mod hub;
+mod properties;
+mod scenarios;
