@@ -367,8 +367,17 @@ impl Case<'_> {
         } else if is_left {
             return Some(Verdict::Stay(Reason::StepBack));
         }
-        let may_operate =
-            Stage::for_object(&self.id) < Stage::CustomResources && self.operand(member).is_some();
+        // A dropped release that stays for a rollback may have custom objects.
+        let has_release = || {
+            self.hub
+                .all(&Interest::Dropped)
+                .any(|it| it.is_release() && !self.hub.wants(it))
+        };
+        let stage = Stage::for_object(&self.id);
+        let may_operate = stage < Stage::CustomResources && self.operand(member).is_some()
+            || self.row.follows_application
+                && (Stage::Bindings..Stage::Releases).contains(&stage)
+                && has_release();
         (application.may_roll_back && !self.has_deadline() && (is_data || may_operate))
             .then_some(Verdict::Stay(Reason::Revocable))
     }

@@ -107,9 +107,14 @@ pub(crate) fn collect(state: &HubState<'_>) -> Hub {
     let removed = BTreeSet::from_iter(state.ids);
     for (key, id) in applied.into_iter().filter(|it| !removed.contains(&it.1)) {
         let (is_own, parked) = (key == *state.owner && !id.is_release(), (state.parked)(&id));
-        // The hub stops holding it once its application is gone.
+        // The hub stops holding it once its application is gone, and a release once the version without it is stable.
         let is_leaving = parked.as_ref().is_none_or(|it| {
-            it.reason().is_some_and(|it| it.is_from_hub()) && (is_terminating || subscription.is_none())
+            let is_stable = id.is_release()
+                && it.reason() == Some(&deletion::Reason::Revocable)
+                && !hub.application.may_roll_back;
+            is_stable
+                || it.reason().is_some_and(|it| it.is_from_hub())
+                    && (is_terminating || subscription.is_none())
         });
         let is_dropped = (is_own || is_sibling(&key)) && !wanted.iter().any(|it| it.is_same_object(&id));
         if is_dropped {

@@ -290,6 +290,22 @@ fn the_period_of_a_namespace_starts_after_that_of_its_contents() {
 }
 
 #[test]
+fn workloads_outlive_a_dropped_release_that_a_rollback_may_need() {
+    let mut world = World::default();
+    world
+        .hub
+        .interests
+        .push((ObjectId::release("shop", "db"), Interest::Dropped));
+    for may_roll_back in [true, false] {
+        world.hub.application.may_roll_back = may_roll_back;
+        assert_eq!(
+            ["Deployment", "Service"].map(|it| world.deletes(Cause::Drop, &ours(it, "a"))),
+            [!may_roll_back, true]
+        );
+    }
+}
+
+#[test]
 fn workloads_and_rbac_outlive_a_dropped_custom_object() {
     let mut world = World::default();
     world
