@@ -88,6 +88,7 @@ impl<'a> Evaluation<'a> {
         };
         let (first, wrapped) = (&evaluation.candidates[start..], &evaluation.candidates[..start]);
         let others = first.iter().chain(wrapped).filter(|slot| !kept.contains(slot));
+        let has_rules = !snapshot.profile.rules.is_empty();
         for slot in kept.iter().chain(others).copied() {
             if evaluation.feasible.len() >= sample_size && !kept.contains(&slot) {
                 break;
@@ -114,7 +115,7 @@ impl<'a> Evaluation<'a> {
                 }
                 evaluation.is_tainted = true;
             }
-            if let Some(answers) = rules::answers(snapshot, slot) {
+            if has_rules && let Some(answers) = rules::answers(snapshot, slot) {
                 let rejection = snapshot
                     .profile
                     .rules

@@ -133,7 +133,7 @@ fn try_schedule<'a>(
         }
     }
     let history;
-    (evaluation.chosen, history) = match subgroups::select(snapshot, outages, &ranked) {
+    (evaluation.chosen, history) = match subgroups::select(snapshot, outages, ranked) {
         Ok(selected) => selected,
         Err(Failure::EmptySubGroups(_)) if !current.is_empty() => Default::default(),
         Err(failure) => return Decision::Failed(failure),

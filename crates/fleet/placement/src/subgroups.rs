@@ -38,11 +38,11 @@ impl History {
 pub(crate) fn select(
     snapshot: &Snapshot<'_>,
     outages: &Outages<'_>,
-    ranked: &[Slot],
+    ranked: Vec<Slot>,
 ) -> Result<(Vec<Slot>, History), Failure> {
     let subscription = snapshot.subscription;
     if !subscription.by_sub_group {
-        return Ok((ranked.to_vec(), History::default()));
+        return Ok((ranked, History::default()));
     }
     let size =
         |(index, it): (usize, &Subscriber)| it.min_clusters.ok_or(Failure::SubGroupStrategyMissing(index));
