@@ -122,3 +122,20 @@ fn a_failed_job_that_is_not_deleted_yet_does_not_fail_the_fix() {
         eventually(&up, "get rollout a", 0, &[phase]);
     }
 }
+
+#[test]
+fn fail_fast_applies_to_a_job_that_has_failed_already() {
+    let up = Up::start(&bench(), &["--members", "1"]);
+    let mut rollout = own(
+        "Rollout",
+        "a",
+        &json!({"subscription": "a", "waves": [{"name": "all", "count": 1}]}),
+    );
+    write(&up, "a.yaml", &[rollout.clone(), failing_job()]);
+    expect(&up, "apply -f a.yaml --subscription a --to-all", 0, &[]);
+    eventually(&up, "status a", 1, &["BackoffLimitExceeded"]);
+    rollout["metadata"]["annotations"] = json!({"apps.tombolo.io/fail-fast": "true"});
+    write(&up, "a.yaml", &[rollout]);
+    expect(&up, "apply -f a.yaml", 0, &[]);
+    eventually(&up, "get rollout a", 0, &["Failed"]);
+}

@@ -16,9 +16,13 @@ use crate::delivery::{Delivery, Job};
 impl Delivery {
     pub(super) fn on_rollout(&self, change: &Change) {
         let view = |it: &Value| {
-            let view = [annotations::RETRY, annotations::UNDO, annotations::APPROVE]
-                .map(|key| it["metadata"]["annotations"][key].clone());
-            (it["spec"].clone(), is_deleting(it), view, it["status"].clone())
+            let annotations = it["metadata"]["annotations"].clone();
+            (
+                it["spec"].clone(),
+                is_deleting(it),
+                annotations,
+                it["status"].clone(),
+            )
         };
         if !differs(change, view) {
             return;
