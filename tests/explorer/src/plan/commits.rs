@@ -1,11 +1,11 @@
 //! The steps of commits and relabels, and what they promise.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Planner, Step, Wait};
 use crate::history::{Defect, Edit, State, differ};
 use crate::judge::{Cause, Intent, Promises};
-use crate::model::{Item, has};
+use crate::model::{App, Item, has};
 
 impl Planner<'_> {
     pub(super) fn commit(&self, next: &State) -> (Vec<Action>, Vec<Wait>) {
@@ -56,8 +56,18 @@ impl Planner<'_> {
     }
 
     fn removed(&self, next: &State) -> Vec<Wait> {
-        let removed = self.state.apps.difference(&next.apps);
-        removed.copied().map(Wait::Deleted).collect()
+        // What a failed commit has dropped goes only now. If it were added again sooner, it would keep its history.
+        let before_defect = self
+            .state
+            .previous
+            .iter()
+            .flatten()
+            .filter(|_| self.state.defect.is_some());
+        let apps: BTreeSet<App> = before_defect
+            .map(|it| it.place.app)
+            .chain(self.state.apps.iter().copied())
+            .collect();
+        apps.difference(&next.apps).copied().map(Wait::Deleted).collect()
     }
 
     pub(super) fn ready(&self, state: &State) -> Vec<Wait> {
