@@ -141,21 +141,11 @@ impl<'a> DataLoss<'a> {
                 continue;
             };
             let after = self.scheduled(after, scheduler.as_ref());
-            for feed in Feed::all_from_spec(before)
-                .into_iter()
-                .filter(|it| it.kind == "StatefulSet")
-            {
-                let [old, new] = [before, &after].map(|it| {
-                    BTreeMap::from_iter(
-                        bound(it).zip(Subscription::view(it).status().replicas().at(&feed.key())),
-                    )
-                });
-                let givers = old
+            found.extend(
+                scaled_down(before, &after)
                     .into_iter()
-                    .filter(|(cluster, share)| new.get(cluster).is_some_and(|it| it < share));
-                let givers = BTreeSet::from_iter(givers.map(|it| it.0));
-                found.extend((!givers.is_empty()).then_some((before, feed, givers)));
-            }
+                    .map(|(feed, givers)| (before, feed, givers)),
+            );
         }
         found
     }
@@ -294,17 +284,44 @@ impl<'a> DataLoss<'a> {
                 &feed,
             )
             .await;
-            let deletes_claims =
-                |it: &Value| it["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete";
-            if template.is_ok_and(|it| it.as_ref().is_some_and(deletes_claims)) {
-                lines.push(format!(
-                    "the claims of the replicas of {feed} that move away (in {})",
-                    names(&clusters)
-                ));
-            }
+            lines.extend(
+                template
+                    .ok()
+                    .flatten()
+                    .and_then(|it| claims_of_replicas(&it, &feed, &clusters)),
+            );
         }
         Ok(lines)
     }
+}
+
+/// Returns the StatefulSets whose share is lower after a decision, each with the clusters where it is.
+pub(crate) fn scaled_down(before: &Value, after: &Value) -> Vec<(Feed, BTreeSet<String>)> {
+    let givers = |feed: Feed| {
+        let [old, new] = [before, after].map(|it| {
+            BTreeMap::from_iter(bound(it).zip(Subscription::view(it).status().replicas().at(&feed.key())))
+        });
+        let givers = old
+            .into_iter()
+            .filter(|(cluster, share)| new.get(cluster).is_some_and(|it| it < share));
+        let givers = BTreeSet::from_iter(givers.map(|it| it.0));
+        (!givers.is_empty()).then_some((feed, givers))
+    };
+    let feeds = Feed::all_from_spec(before).into_iter();
+    feeds
+        .filter(|it| it.kind == "StatefulSet")
+        .filter_map(givers)
+        .collect()
+}
+
+/// Describes the claims that go when a StatefulSet is scaled down in these clusters, if its retention policy says so.
+pub(crate) fn claims_of_replicas(object: &Value, feed: &Feed, clusters: &BTreeSet<String>) -> Option<String> {
+    (object["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete").then(|| {
+        format!(
+            "the claims of the replicas of {feed} that leave (in {})",
+            names(clusters)
+        )
+    })
 }
 
 fn names(clusters: &BTreeSet<String>) -> String {

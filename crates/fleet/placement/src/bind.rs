@@ -93,6 +93,9 @@ impl<'a> Binding<'a> {
 
     /// Returns the merge patch that writes the binding to a status, or `None` if it is up to date.
     pub fn patch(&self, bound: &Bound) -> Option<Value> {
+        if bound.is_inherited {
+            return self.patch(&Bound::default());
+        }
         let mut patch = Map::new();
         let mut set = |field: &str, is_current: bool, value: &dyn Fn() -> Value| {
             if !is_current {

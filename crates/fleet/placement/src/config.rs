@@ -281,6 +281,17 @@ impl Config {
         Ok(subscription)
     }
 
+    /// Parses the valid ones of these Subscriptions, as they are asked for.
+    pub fn subscriptions<'a>(
+        &self,
+        objects: impl IntoIterator<Item = &'a Value>,
+    ) -> impl Iterator<Item = Subscription> {
+        let mut interner = KeyInterner::default();
+        objects
+            .into_iter()
+            .filter_map(move |it| self.subscription(it, &mut interner).ok())
+    }
+
     /// Adds the rules that the scheduler has recorded in these Subscriptions to the profiles that have none, so that a
     /// client without the scheduler's file decides as the scheduler does.
     pub fn with_recorded_rules<'a>(mut self, subscriptions: impl IntoIterator<Item = &'a Value>) -> Self {

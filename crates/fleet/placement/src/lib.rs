@@ -24,6 +24,7 @@ pub mod interner;
 pub mod model;
 pub mod outage;
 pub mod plan;
+mod predecessor;
 pub mod predict;
 pub mod preview;
 pub mod queue;

@@ -217,8 +217,10 @@ pub struct Bound {
     pub desired_releases: Option<u64>,
     /// Whether the status is complete and well-formed, so that this value represents it exactly.
     pub exact: bool,
+    /// Whether it is a predecessor's, and not in the status yet; see [`Subscription::inheriting`].
+    pub is_inherited: bool,
     /// Whether the clusters are sorted by the text of their keys, as Tombolo writes them.
-    is_sorted: bool,
+    pub(crate) is_sorted: bool,
 }
 
 impl Bound {
@@ -252,6 +254,7 @@ impl Bound {
             rules: status.scheduler_rules().json().clone(),
             desired_releases: unsigned(status.desired_releases()),
             exact,
+            is_inherited: false,
         }
     }
 

@@ -279,7 +279,7 @@ pub fn prune_binding<'a>(snapshot: &Snapshot<'a>) -> Option<Binding<'a>> {
             .get(key)
             .is_some_and(|it| !it.deleting && !snapshot.subscription.excludes(it))
     };
-    if bound.clusters.iter().all(|key| stays_bound(key)) {
+    if bound.is_inherited || bound.clusters.iter().all(|key| stays_bound(key)) {
         return None;
     }
     let pick = |list: &Vec<i64>| -> Vec<u32> {

@@ -19,21 +19,24 @@ pub const UNLIMITED: u32 = 1 << 30;
 pub struct Preview<'a> {
     config: Config,
     fleet: Fleet,
+    subscriptions: Vec<&'a Value>,
     tenancy: &'a Tenancy,
 }
 
 impl<'a> Preview<'a> {
-    /// Takes the scheduler's rules from `subscriptions`. Of two ManagedClusters with the same name, the later one counts.
+    /// Takes the scheduler's rules and the predecessors from `subscriptions`. Of two ManagedClusters with the same name, the later one counts.
     pub fn new<'v>(
-        subscriptions: impl IntoIterator<Item = &'v Value>,
+        subscriptions: impl IntoIterator<Item = &'a Value>,
         clusters: impl IntoIterator<Item = &'v Value>,
         tenancy: &'a Tenancy,
     ) -> Self {
-        let config = Config::default().with_recorded_rules(subscriptions);
+        let subscriptions = Vec::from_iter(subscriptions);
+        let config = Config::default().with_recorded_rules(subscriptions.iter().copied());
         let fleet = clusters.into_iter().filter_map(|it| config.cluster(it)).collect();
         Self {
             config,
             fleet,
+            subscriptions,
             tenancy,
         }
     }
@@ -54,6 +57,10 @@ impl<'a> Preview<'a> {
         let Ok(subscription) = parsed.and_then(|it| it.confine(self.tenancy)) else {
             return scheduled;
         };
+        let others = self.config.subscriptions(self.subscriptions.iter().copied());
+        let subscription = subscription
+            .inheriting(others, &self.fleet)
+            .unwrap_or(subscription);
         // Another scheduler is assumed to decide as the default one.
         let (default, inventory) = (Profile::new(""), inventory(&subscription));
         let profile = self

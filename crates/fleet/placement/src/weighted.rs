@@ -46,6 +46,11 @@ pub(crate) fn bind<'a>(
         .weights_hash
         .filter(|it| *it == hash_now() || *it == hash_with(&|_| false));
     let positions: BTreeMap<&ClusterKey, usize> = bound.clusters.iter().map(|it| &**it).zip(0..).collect();
+    let divided = inventory.feeds.iter().filter(|it| it.desired.is_some());
+    let application = divided
+        .map(|it| it.feed.identity_text())
+        .min()
+        .unwrap_or_default();
     let clusters = |entry: &InventoryFeed, strict: Strict| {
         let shares = bound.replicas.get(&entry.feed.key());
         let cluster = |(key, weight): (&&ClusterKey, &u64)| {
@@ -54,7 +59,7 @@ pub(crate) fn bind<'a>(
                 weight: *weight,
                 cap: outages.cap(key, entry, strict),
                 current: current().unwrap_or(0),
-                hash: tie_breaker(subscription, key),
+                hash: tie_breaker(&application, key),
             }
         };
         Vec::from_iter(keys.iter().zip(&weights).map(cluster))
@@ -90,12 +95,8 @@ pub(crate) fn weight(subscription: &Subscription, cluster: &Cluster) -> u64 {
     matching.map(|it| u64::from(it.weight)).sum()
 }
 
-/// Orders the clusters differently for each application, so that remainders do not pile up in one cluster.
-fn tie_breaker(subscription: &Subscription, cluster: &ClusterKey) -> u64 {
-    let application = subscription
-        .namespace
-        .bytes()
-        .chain([b'/'])
-        .chain(subscription.name.bytes());
-    SplitMix::new(fnv1a(application.chain([b'/']).chain(text(cluster)))).next()
+/// Orders the clusters differently for each application, so that remainders do not pile up in one cluster. An application
+/// goes by the name of a workload, which outlives its Subscription.
+fn tie_breaker(application: &str, cluster: &ClusterKey) -> u64 {
+    SplitMix::new(fnv1a(application.bytes().chain([b'/']).chain(text(cluster)))).next()
 }

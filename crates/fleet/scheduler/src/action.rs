@@ -118,6 +118,7 @@ impl Action {
             Decision::Unschedulable { error, kept } => {
                 let remaining = match &kept {
                     Some(kept) => kept.clusters().len(),
+                    None if subscription.bound.is_inherited => 0,
                     None => subscription.bound.clusters.len(),
                 };
                 let mut note = error.to_string();

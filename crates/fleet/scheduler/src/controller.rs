@@ -27,6 +27,7 @@ use crate::cached::CachedSubscription;
 use crate::conditions;
 use crate::config::Config;
 use crate::metrics::{Outcome, Phase};
+use crate::predecessors::Predecessors;
 use crate::predictions::{Cycle, PredictionRound, PredictionTasks};
 use crate::predictors::{Predictors, SharedPredictors};
 use crate::requeue::{CachedCluster, SelectorIndex};
@@ -90,6 +91,7 @@ struct Scheduler<'a> {
     /// Subscriptions with a known scheduler name. Invalid ones are tracked but not scheduled.
     known: BTreeMap<ObjectKey, Arc<CachedSubscription>>,
     selector_index: SelectorIndex<ObjectKey>,
+    predecessors: Predecessors,
     fleet: Fleet,
     reservations: Reservations,
     /// By Subscription or, if its profile's rules do not read it, by the profile's name without a namespace.
@@ -144,6 +146,7 @@ impl<'a> Scheduler<'a> {
             teams: Teams::start(client),
             known: BTreeMap::new(),
             selector_index: SelectorIndex::default(),
+            predecessors: Predecessors::default(),
             fleet: Fleet::default(),
             reservations: Reservations::default(),
             rule_caches: BTreeMap::new(),
@@ -243,6 +246,7 @@ impl<'a> Scheduler<'a> {
     }
 
     fn subscription_changed(&mut self, change: Change<CachedSubscription>) {
+        self.predecessors.update(&change);
         let Change { key, old: _, new } = change;
         let old = self.known.get(&key).cloned();
         let new = new.map(|it| it.confined(&self.teams.tenancy));
@@ -471,7 +475,8 @@ impl<'a> Scheduler<'a> {
         let Some(profile) = self.config.placement.profile(&subscription.scheduler_name) else {
             return;
         };
-        let now = self.env.now();
+        let heir = self.inheriting(subscription);
+        let (subscription, now) = (heir.as_ref().unwrap_or(subscription), self.env.now());
         let reserved = if predictions.is_empty() {
             Reserved::new()
         } else {
@@ -542,6 +547,16 @@ impl<'a> Scheduler<'a> {
         }
         self.config.metrics.observe_algorithm(self.now() - cycle.started);
         self.execute(cycle, cached, action, update);
+    }
+
+    fn inheriting(&self, subscription: &Subscription) -> Option<Subscription> {
+        let cached = self
+            .predecessors
+            .of(subscription)
+            .filter_map(|it| self.subscriptions.cache.get_key(it));
+        cached
+            .take_while(|_| subscription.bound.clusters.is_empty())
+            .find_map(|it| subscription.inheriting(&it.parsed, &self.fleet))
     }
 
     fn execute(

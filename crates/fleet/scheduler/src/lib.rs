@@ -13,6 +13,7 @@ mod config;
 mod controller;
 mod direct_access;
 pub mod metrics;
+mod predecessors;
 mod predictions;
 mod predictors;
 pub mod requeue;

@@ -8,6 +8,7 @@ mod directories;
 mod guards;
 mod new_sources;
 mod ownership;
+mod placement;
 mod reports;
 mod repositories;
 mod revisions;

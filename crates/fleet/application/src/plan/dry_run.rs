@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 use super::compare::{ChangeKind, ClusterChange, Comparison, Payloads, Ranges};
 use super::{Note, PlanError};
-use crate::Error;
+use crate::{Error, data_loss};
 
 /// The UID of an object that does not exist yet.
 const PLACEHOLDER_UID: &str = "new";
@@ -230,6 +230,7 @@ pub(super) fn simulate(
                     config,
                 };
                 ranges = scheduling.bind(&mut after, &mut notes);
+                notes.extend(lost_claims(object, &after, hub_objects));
             }
             Err(reason) => notes.push(Note::Remark(format!("It cannot be scheduled: {reason}."))),
         }
@@ -284,6 +285,19 @@ pub(super) fn simulate(
         clusters,
     };
     Ok((plan, descriptions))
+}
+
+/// Returns a note for each divided StatefulSet that loses claims, because it has fewer replicas in some clusters.
+fn lost_claims(before: &Value, after: &Value, hub_objects: &HubObjects) -> Vec<Note> {
+    let note = |(feed, clusters): (Feed, BTreeSet<String>)| {
+        let object = apps::Manifest::view(hub_objects.templates.get(after, &feed)?).template();
+        let claims = data_loss::claims_of_replicas(object, &feed, &clusters)?;
+        Some(Note::Remark(format!("This deletes {claims}, with their data.")))
+    };
+    data_loss::scaled_down(before, after)
+        .into_iter()
+        .filter_map(note)
+        .collect()
 }
 
 /// Returns a note for each change set that the Subscription would wait for.
@@ -436,11 +450,15 @@ impl Scheduling<'_> {
         let clusters: Fleet = clusters
             .filter_map(|object| self.config.placement.cluster(object))
             .collect();
+        let others = self.hub_objects.subscriptions.iter().map(|it| &**it);
+        let heir = self
+            .subscription
+            .inheriting(self.config.placement.subscriptions(others), &clusters);
         let snapshot = Snapshot {
             inventory: self.inventory.as_ref(),
             percentage_to_score: self.config.placement.percentage_to_score,
             now: self.config.now,
-            ..Snapshot::new(self.subscription, &clusters, profile)
+            ..Snapshot::new(heir.as_ref().unwrap_or(self.subscription), &clusters, profile)
         };
         let placement = place(&snapshot);
         let mut verdicts = placement.verdicts.values();

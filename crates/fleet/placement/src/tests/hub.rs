@@ -8,8 +8,8 @@ use crate::reservations::Reserved;
 use crate::rules::RuleCache;
 use crate::workload::PodCounts;
 use crate::{
-    ClusterKey, Config, Decision, Estimate, Fleet, Inventory, KeyInterner, Obstacle, Snapshot, decide,
-    explain, place, status_patch,
+    ClusterKey, Config, Decision, Estimate, Feed, Fleet, Inventory, KeyInterner, Obstacle, Snapshot, decide,
+    explain, place,
 };
 
 #[derive(Debug, Clone)]
@@ -37,6 +37,8 @@ pub(crate) fn member(text: &str) -> Member {
 #[derive(Debug, Clone)]
 pub(crate) struct TestHub {
     pub(crate) subscription: Value,
+    /// The Subscription before [`TestHub::rename`].
+    pub(crate) predecessor: Option<Value>,
     pub(crate) members: Vec<Member>,
     /// The desired replicas of the feeds `f0`, `f1` and so on.
     pub(crate) totals: Vec<u32>,
@@ -57,6 +59,7 @@ impl TestHub {
         machinery::patch::merge_patch(&mut subscription["spec"], spec);
         Self {
             subscription,
+            predecessor: None,
             members: members.iter().map(|it| member(it)).collect(),
             totals: totals.to_vec(),
             config: Config::default(),
@@ -90,7 +93,8 @@ impl TestHub {
     pub(crate) fn shares(&self, feed: usize) -> BTreeMap<String, u32> {
         let status = &self.subscription["status"];
         let share = |(index, key): (usize, &Value)| {
-            let share = status["replicas"][format!("v1/D/f{feed}")][index]
+            let share = status["replicas"][Feed::from_value(&self.subscription["spec"]["feeds"][feed]).key()]
+                [index]
                 .as_u64()
                 .unwrap_or(0);
             (
@@ -106,10 +110,16 @@ impl TestHub {
 
     /// Decides, and returns whether that changed the status.
     pub(crate) fn decide_with(&mut self, fleet: &Fleet, rule_cache: Option<&RuleCache>) -> bool {
+        let (predecessor, mut object) = (self.predecessor.take(), self.subscription.clone());
+        if predecessor.is_some() {
+            object["status"].take();
+        }
         let subscription = self
             .config
-            .subscription(&self.subscription, &mut KeyInterner::default())
+            .subscription(&object, &mut KeyInterner::default())
             .unwrap();
+        let others = self.config.subscriptions(&predecessor);
+        let subscription = subscription.inheriting(others, fleet).unwrap_or(subscription);
         let (inventory, config, reserved) = (self.inventory(), self.config.clone(), self.reserved.clone());
         let mut snapshot = Snapshot {
             inventory: Some(&inventory),
@@ -158,10 +168,18 @@ impl TestHub {
             return false;
         };
         self.unscheduled = unscheduled.values().sum();
-        let patch = status_patch(&self.subscription["status"], &binding);
-        patch
-            .inspect(|it| machinery::patch::merge_patch(&mut self.subscription, it))
-            .is_some()
+        let patch = binding.patch(&subscription.bound);
+        let is_changed = patch
+            .inspect(|it| machinery::patch::merge_patch(&mut object, it))
+            .is_some();
+        self.subscription = object;
+        is_changed
+    }
+
+    /// Makes the next decision for a copy of the Subscription that has another name, and no status.
+    pub(crate) fn rename(&mut self) {
+        self.predecessor = Some(self.subscription.clone());
+        self.subscription["metadata"]["name"] = json!("renamed");
     }
 
     pub(crate) fn decide(&mut self) -> bool {

@@ -146,6 +146,20 @@ proptest! {
     }
 
     #[test]
+    fn a_renamed_subscription_gets_the_same_binding(mut hub in hub(), new in cluster(), total in 0_u32..40) {
+        hub.subscription["spec"]["feeds"][0]["kind"] = json!("StatefulSet");
+        hub.decide();
+        hub.members.push(member(&format!("a {new}")));
+        hub.totals[0] = total;
+        hub.decide();
+        let before = hub.subscription["status"].clone();
+        hub.rename();
+        hub.decide();
+        prop_assert_eq!(&hub.subscription["status"], &before);
+        check(&mut hub)?;
+    }
+
+    #[test]
     fn the_order_of_the_inputs_does_not_matter(hub in hub(), rotation in 0_usize..8, total in 0_u32..40) {
         let mut hubs = [hub.clone(), hub];
         let other = &mut hubs[1];

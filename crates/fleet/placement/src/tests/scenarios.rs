@@ -25,7 +25,7 @@ fn remainders_of_many_applications_spread() {
             &["a 0", "b 0", "c 0"],
             &[1],
         );
-        hub.subscription["metadata"]["name"] = json!(format!("a{index}"));
+        hub.subscription["spec"]["feeds"][0]["name"] = json!(format!("a{index}"));
         let first = hub.place();
         hub.shares(0)
             .into_iter()
@@ -38,6 +38,28 @@ fn remainders_of_many_applications_spread() {
         );
     }
     assert!(sums.values().all(|it| (80..=120).contains(it)), "{sums:?}");
+}
+
+#[test]
+fn only_a_successor_inherits_a_binding() {
+    let toleration = json!({"clusterTolerations": [{"operator": "Exists", "key": "x"}]});
+    let everywhere =
+        json!({"subscribers": [{"clusterAffinity": {}, "subGroupStrategy": {"minClusters": 1}}]});
+    for (kind, edit, expected) in [
+        ("PersistentVolumeClaim", json!({}), "b0"),
+        ("StatefulSet", everywhere, "b0"),
+        ("StatefulSet", subgroups(&[("us", 1)]), "c0"),
+        ("StatefulSet", toleration, "a0"),
+        ("Namespace", json!({}), "a0"),
+    ] {
+        let mut hub = TestHub::new(&subgroups(&[("eu", 1)]), &["b 0 eu=1", "c 0 us=1"], &[1]);
+        hub.subscription["spec"]["feeds"][0]["kind"] = json!(kind);
+        assert_eq!(hub.place(), "b0");
+        hub.members.push(member("a 0 eu=1"));
+        hub.rename();
+        machinery::patch::merge_patch(&mut hub.subscription["spec"], &edit);
+        assert_eq!(hub.place(), expected, "{kind} with {edit}");
+    }
 }
 
 #[test]

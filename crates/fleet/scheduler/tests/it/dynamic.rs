@@ -89,7 +89,9 @@ fn inventory(desired: u32) -> Value {
 
 async fn subscribe(plane: &TestPlane, name: &str, mut spec: Value) {
     spec["subscribers"] = json!([{"clusterAffinity": {"matchLabels": {"area": "1"}}}]);
-    spec["feeds"] = feeds();
+    if spec["feeds"].is_null() {
+        spec["feeds"] = feeds();
+    }
     let subscription = json!({"metadata": {"name": name}, "spec": spec});
     plane
         .create(&apps::SUBSCRIPTIONS, Some("default"), &subscription)
@@ -268,10 +270,16 @@ async fn a_reservation_survives_a_restart_and_expires() {
     let placed = tokio::time::Instant::now();
     running.stop().await;
 
-    let dynamic = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Dynamic"}});
-    subscribe(&plane, "another", dynamic).await;
+    let mut dynamic = json!({"schedulingStrategy": "Dividing", "dividingScheduling": {"type": "Dynamic"}, "feeds": feeds()});
     let mut second = inventory(1);
+    for name in [
+        &mut dynamic["feeds"][0]["name"],
+        &mut second["spec"]["feeds"][0]["name"],
+    ] {
+        *name = json!("another");
+    }
     second["metadata"]["name"] = json!("another");
+    subscribe(&plane, "another", dynamic).await;
     plane
         .create(&apps::FEED_INVENTORIES, Some("default"), &second)
         .await;
@@ -280,5 +288,35 @@ async fn a_reservation_survives_a_restart_and_expires() {
     tokio::time::sleep_until(placed + placement::reservations::LIMIT.mul_f32(0.9)).await;
     await_reason(&plane, "another", "CapacityReserved").await;
     await_reason(&plane, "another", "Scheduled").await;
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_subscription_keeps_the_shares_although_its_clusters_are_full() {
+    let env = testplane::paused_env();
+    let plane = TestPlane::start_hub(&env).await;
+    plane.create_namespaces(&["default"]).await;
+    let capacity = Capacities::default();
+    join(&plane, &capacity, "1", Some(2)).await;
+    join(&plane, &capacity, "2", Some(4)).await;
+    let running = divide(&plane, &capacity, env).await;
+    await_reason(&plane, "app", "Scheduled").await;
+    join(&plane, &capacity, "3", Some(100)).await;
+    capacity
+        .lock()
+        .unwrap()
+        .extend(["1", "2"].map(|it| (cluster_id(it), Some(0))));
+
+    let old = plane.get(&apps::SUBSCRIPTIONS, Some("default"), "app").await;
+    subscribe(&plane, "renamed", old["spec"].clone()).await;
+    let mut second = inventory(6);
+    second["metadata"]["name"] = json!("renamed");
+    plane
+        .create(&apps::FEED_INVENTORIES, Some("default"), &second)
+        .await;
+    await_reason(&plane, "renamed", "Scheduled").await;
+    let new = plane.get(&apps::SUBSCRIPTIONS, Some("default"), "renamed").await;
+    let shares = &new["status"]["replicas"][fleet_api::feed::Feed::from_value(&feeds()[0]).key()];
+    assert_eq!(*shares, json!([2, 4]));
     running.stop().await;
 }
