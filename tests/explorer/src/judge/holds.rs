@@ -136,7 +136,11 @@ impl Member<'_> {
                     && has(&intent.abandoned, key)
                     && !is_replaceable
                     && past.item.as_ref().is_some_and(|(item, is_in_release)| {
-                        *is_in_release && !intent.has_release(item.place) && self.has_stateful_set(item.place)
+                        let is_stable = intent.stable.iter().any(|it| it.place.chart == item.place.chart);
+                        *is_in_release
+                            && !intent.has_release(item.place)
+                            && !is_stable
+                            && self.has_stateful_set(item.place)
                     });
                 hold.or(has_left_chart.then_some(Hold::LeftChart))
                     .or((past.is_taken_over && !past.is_purged && !is_replaceable).then_some(Hold::TakenOver))
