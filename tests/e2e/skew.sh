@@ -11,4 +11,4 @@ export TOMBOLO_BINARY=$target/debug/tombolo TOMBOLO_PREVIOUS_BINARY TOMBOLO_EARL
 
 bash tests/realkube/build.sh "$TOMBOLO_REALKUBE" etcd kube-apiserver kube-controller-manager kube-scheduler kwok kubectl helm4
 cargo build --locked --workspace --bin tombolo --test end_to_end
-cargo test --workspace --test end_to_end -- skew:: earlier_commands::
+cargo test --workspace --test end_to_end -- skew:: earlier_commands:: a_corrected_translation

@@ -22,7 +22,7 @@ const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878"
 const EXPLORER_COMMIT_SEEDS: &str = "170407674,195568023,365755351,857938090";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 45] = [
+const LONG_TESTS: [&str; 47] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -68,6 +68,8 @@ const LONG_TESTS: [&str; 45] = [
     "first_hour::gitops::from_flux::",
     "first_hour::gitops::install_hooks::",
     "first_hour::gitops::migration::",
+    "first_hour::gitops::releases::a_failed_test",
+    "first_hour::gitops::releases::helm_3",
     "first_hour::gitops::transports::",
     "first_hour::gitops::waiting::",
     "pools::raven_proxy::",
@@ -93,13 +95,14 @@ const NEWEST_TESTS: [&str; 8] = [
 const OLDEST_TESTS: [&str; 2] = ["real_kubernetes::", "edge::first_steps::"];
 
 /// The end-to-end tests of [`versions`], `bench helm`, `bench traffic`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
-const OTHER_COMMANDS_TESTS: [&str; 6] = [
+const OTHER_COMMANDS_TESTS: [&str; 7] = [
     "traffic_bench::",
     "versions::",
     "charts_bench::",
     "delivery::other_peoples_applications",
     "skew::",
     "first_hour::earlier_commands::",
+    "first_hour::gitops::releases::a_corrected_translation",
 ];
 
 /// The limit of end-to-end tests that run at a time; one may start three control planes.

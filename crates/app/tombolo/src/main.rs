@@ -22,6 +22,12 @@ use tombolo_node::process::{prepare, report_error};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if let [_, command, settings] = &Vec::from_iter(std::env::args_os())[..]
+        && command == helm::post_render::COMMAND
+    {
+        return helm::post_render::run(settings.as_ref())
+            .map_or_else(|it| report_error(&anyhow::anyhow!(it), 1), |()| ExitCode::SUCCESS);
+    }
     let (args, ignored_flags) = args::preprocess_args(std::env::args_os().collect());
     let matches = args::command().get_matches_from(args);
     let cli = args::Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -39,6 +39,8 @@ pub struct Application {
     pub content: Content,
     /// Why it keeps what it runs.
     pub holds: Vec<String>,
+    /// Why single releases keep what they run, while the rest is delivered.
+    pub release_holds: Vec<String>,
     /// Whether the definitions in it are in effect, so that one that is missing has been removed.
     pub is_read: bool,
     /// The definition that suspends it in this directory's clusters.
@@ -73,6 +75,7 @@ impl Application {
             orphaned_by: Vec::new(),
             content: Content::default(),
             holds: Vec::new(),
+            release_holds: Vec::new(),
             is_read: false,
             suspended_by: None,
             health_checks: Vec::new(),

@@ -6,7 +6,6 @@ mod application;
 pub mod argocd;
 pub mod fields;
 pub mod flux;
-mod helm_values;
 mod object;
 pub mod request;
 mod scope;

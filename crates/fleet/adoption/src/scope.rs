@@ -118,7 +118,7 @@ impl<'a> Scope<'a> {
         found.ok_or_else(|| {
             Stop::Missing(match kind {
                 "Secret" | "ConfigMap" => format!(
-                    "no application delivers {kind} {id}; copy it from the clusters with {}",
+                    "no application delivers the content of {kind} {id}; copy it from the clusters with {}",
                     self.copy_command(kind, id)
                 ),
                 _ => format!("no application defines {kind} {id}"),
@@ -126,13 +126,16 @@ impl<'a> Scope<'a> {
         })
     }
 
+    pub(crate) fn copy(&self, kind: &str, id: &Id) -> Option<Object> {
+        self.record(
+            Read::Copy(kind.to_owned(), id.clone()),
+            self.inputs.copy(kind, id),
+        )
+    }
+
     /// Returns a Secret with credentials or keys, which never come from Git.
     pub(crate) fn credentials(&self, id: &Id) -> Result<Object, Stop> {
-        let found = self.record(
-            Read::Copy("Secret".to_owned(), id.clone()),
-            self.inputs.copy("Secret", id),
-        );
-        found.ok_or_else(|| {
+        self.copy("Secret", id).ok_or_else(|| {
             format!(
                 "the hub does not have Secret {id}; copy it from the clusters with {}",
                 self.copy_command("Secret", id)

@@ -130,6 +130,7 @@ fn served(resources: &Value) -> Vec<&'static str> {
         (proxies::DEMAND, fleet_api::pause::FEATURE),
         (proxies::DEMAND, fleet_api::retention::FEATURE),
         (proxies::DEMAND, fleet_api::drops::FEATURE),
+        (proxies::DEMAND, fleet_api::releases::FEATURE),
         (proxies::DEMAND, proxies::KEEPALIVE_FEATURE),
         (proxies::PAYLOAD_BATCHES, fleet_api::chart_archive::CHART_FEATURE),
         (fleet_api::teams::AS_CALLER, fleet_api::teams::FEATURE),

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
 use fleet_api::attachments::{self, DIRECTORIES_PREFIX};
+use fleet_api::chart_archive::{self, Archives};
+use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::Digest;
 use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE};
 use fleet_api::resolver::Resolver;
@@ -47,6 +49,9 @@ pub struct Directories {
     /// The distinct terms of the variants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub terms: Vec<Terms>,
+    /// The archives of its charts, which other attachments hold.
+    #[serde(skip)]
+    pub archives: Archives,
 }
 
 /// An object as one or more directories have it.
@@ -73,6 +78,9 @@ pub struct Listing {
     /// If its directory has parameters, the namespaces of the clusters that it was built for.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub clusters: BTreeSet<String>,
+    /// If it is built with some clusters' own copies, their IDs. They get it in place of their directory.
+    #[serde(rename = "clusterIds", skip_serializing_if = "BTreeSet::is_empty")]
+    pub cluster_ids: BTreeSet<String>,
     /// An index of [`Directories::terms`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<usize>,
@@ -95,7 +103,17 @@ impl Directories {
 
     /// Reads them from an application's templates, unless one is missing or was edited.
     pub fn from_templates(templates: &[Value]) -> Option<Self> {
-        Self::from_chunks(&Chunks::of_directories(templates.iter())?)
+        let mut all = Self::from_chunks(&Chunks::of_directories(templates.iter())?)?;
+        let digests = all
+            .objects
+            .iter()
+            .filter_map(|it| chart_archive::archive_of(it.content.as_ref()?));
+        let read = |digest| Some((Chunks::of_archive(templates.iter(), &digest)?.join()?, digest));
+        all.archives = digests
+            .filter_map(read)
+            .map(|(bytes, digest)| (digest, bytes.into()))
+            .collect();
+        Some(all)
     }
 
     /// Returns whether building the same commit again would add a variant for one of these ManagedClusters.
@@ -213,6 +231,7 @@ impl Loaded {
             parameters,
             values_files,
             terms,
+            archives: _,
         } = Directories::from_chunks(chunks)?;
         let mut size: usize = directories
             .iter()
@@ -290,7 +309,17 @@ impl Loaded {
                 .or_else(earlier)
                 .ok_or(NOT_BUILT)?
         } else {
-            let found = self.directories.get_key_value(&path);
+            let (prefix, id) = (
+                variants::of_copies(&path, ""),
+                ManagedCluster::view(cluster).spec().cluster_id(),
+            );
+            let mut own = self
+                .directories
+                .range(prefix.clone()..)
+                .take_while(|it| it.0.starts_with(&prefix));
+            let found = own
+                .find(|it| it.1.cluster_ids.contains(id))
+                .or(self.directories.get_key_value(&path));
             found.ok_or_else(|| format!("the directory {path} does not exist in this revision"))?
         };
         let directory = variants::directory(name);

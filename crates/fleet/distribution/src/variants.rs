@@ -145,6 +145,16 @@ impl Settings {
     }
 }
 
+/// Returns the name of a root's directory as it is built with some clusters' own copies, which `id` identifies.
+pub fn of_copies(directory: &str, id: &str) -> String {
+    format!("{directory}{SEPARATOR}{id}")
+}
+
+/// Returns the directory in a name of [`of_copies`], or else the name.
+pub fn without_copies(name: &str) -> &str {
+    name.split(SEPARATOR).next().unwrap_or(name)
+}
+
 /// Returns the directory in a variant's name.
 pub fn directory(name: &str) -> &str {
     name.split(SEPARATOR)

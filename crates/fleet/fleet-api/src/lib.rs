@@ -28,6 +28,7 @@ pub mod feed;
 pub mod finalizers;
 pub mod flux;
 pub mod gates;
+pub mod helm_values;
 pub mod index;
 pub mod install;
 pub mod kstatus;

@@ -74,6 +74,9 @@ pub struct OverrideSpec {
     /// The feed to change. Optional for `values` if the Subscription has one HelmChart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,
+    /// With `patch`, the name of a HelmChart. `target` is then one of the objects that it renders.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chart: Option<String>,
     /// Overrides apply from the lowest priority to the highest, and then by name. Defaults to 500.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
@@ -89,7 +92,7 @@ pub struct OverrideSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crd::schema::any_object")]
     pub values: Option<Value>,
-    /// Values files for a HelmChart, from the Override's namespace on the hub. A later one wins, and `values` over all.
+    /// Values files for a HelmChart, from the Override's namespace on the hub or from the cluster. A later one wins, and `values` over all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 32))]
     pub values_from: Vec<ValuesSource>,
@@ -117,6 +120,9 @@ pub struct ValuesSource {
     /// A key of a ConfigMap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_map_key_ref: Option<KeyReference>,
+    /// Read the object in each cluster, in the release's namespace, instead of on the hub.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_cluster: Option<bool>,
 }
 
 /// A key of a Secret or ConfigMap.

@@ -225,6 +225,8 @@ pub const ROLLING_BACK: &str = "RollingBack";
 pub const ROLLED_BACK: &str = "RolledBack";
 /// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`: the new content cannot be rolled out yet.
 pub const ROLLOUT_BLOCKED: &str = "RolloutBlocked";
+/// Event (warning) of a HelmRelease, and reason of [`APPLIED`] at `False`: a test of the chart has failed.
+pub const TEST_FAILED: &str = "TestFailed";
 /// Event (normal) of a Rollout.
 pub const WAVE_APPROVED: &str = "WaveApproved";
 /// Reason of [`PROGRESSING`].

@@ -24,6 +24,12 @@ pub const SEALED_VALUES: &str = "sealedValues";
 /// The labels with a definition's namespace and name, which Flux gives to the objects of its release.
 pub const FLUX_LABELS: [&str; 2] = ["helm.toolkit.fluxcd.io/namespace", "helm.toolkit.fluxcd.io/name"];
 
+/// In `ManagedCluster.status.features`: the agent runs tests, applies patches, reads values in its cluster, and leaves a
+/// [stopped](Release::is_stopped) release alone.
+pub const FEATURE: &str = "release-options";
+/// In the `observedStatus` of a test that has failed: the name of its HelmChart.
+pub const TEST_OF: &str = "apps.tombolo.io/test-of";
+
 /// What a definition says beyond a HelmChart's spec.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -45,9 +51,25 @@ pub struct Release {
     /// Whether the chart is from a registry that a tenant has named.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_tenant_registry: bool,
+    /// The objects in the definition's namespace that it may read values from, as `KIND/NAME`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub values_from: Vec<String>,
+    /// For a chart that is upgraded only when its version changes: a digest of where it comes from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub versioned_source: Option<String>,
+    /// Whether the definition cannot be translated. Its Source says why.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
 }
 
 impl Release {
+    /// Returns whether the clusters keep what they run. The HelmChart then only names the release.
+    pub fn is_stopped(&self) -> bool {
+        self.is_held || self.is_suspended
+    }
+
     /// Reads it from a HelmChart or HelmRelease of ours.
     pub fn of(object: &Value) -> Option<Self> {
         serde_json::from_str(meta::annotation(object, ANNOTATION)?).ok()
@@ -100,6 +122,27 @@ pub fn spec_for(release: &Value, operation: &str) -> Value {
         machinery::patch::merge_patch(&mut spec, &options);
     }
     spec
+}
+
+/// Returns whether any HelmChart or HelmRelease [is stopped](Release::is_stopped).
+pub fn is_stopped(object: &Value) -> bool {
+    Release::of(object).is_some_and(|it| it.is_stopped())
+}
+
+/// Returns what a HelmChart with these values needs [`FEATURE`] for. An agent without it would ignore that.
+pub fn needed_feature(chart: &Value, values: &str) -> Option<&'static str> {
+    let options = HelmChart::view(chart).spec().options();
+    [
+        (is_stopped(chart), "a held or suspended release"),
+        (!options.patches().is_empty(), "patches"),
+        (options.test().enable() == Some(true), "tests"),
+        (
+            values.contains(crate::helm_values::layers::KEY),
+            "values from the cluster",
+        ),
+    ]
+    .into_iter()
+    .find_map(|(is_needed, what)| is_needed.then_some(what))
 }
 
 /// Returns whether an object is such a HelmChart.

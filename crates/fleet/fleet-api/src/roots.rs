@@ -18,6 +18,11 @@ pub const FOR_NAMESPACE: &str = "apps.tombolo.io/for-namespace";
 pub const FOR_NAME: &str = "apps.tombolo.io/for-name";
 /// Its annotation with the only directory of the root that it is for.
 pub const FOR_DIRECTORY: &str = "apps.tombolo.io/for-directory";
+/// Its annotation with the comma-separated IDs of the only clusters that it is for.
+pub const FOR_CLUSTERS: &str = "apps.tombolo.io/for-clusters";
+/// The version of the translation of definitions. Raise it when the same commit gives other objects: applications then take
+/// those only with their next change.
+pub const TRANSLATION: i32 = 1;
 /// On an object: `true` if it is delivered only to the members that serve its kind.
 pub const IF_SERVED: &str = "apps.tombolo.io/if-served";
 /// How long a root's applications retain data, unless it has a period.

@@ -1,5 +1,5 @@
-//! Builds Helm's command lines. Every value is joined to its flag by `=`, and positional arguments follow `--`. Chart
-//! values and credentials never appear in arguments.
+//! Builds Helm's command lines. Every value is joined to its flag by `=`, and positional arguments follow `--`. Credentials
+//! never appear in arguments, and chart values only if they must be integers.
 
 use fleet_api::annotations::ORIGIN;
 use fleet_api::secret;
@@ -114,6 +114,8 @@ pub enum Operation {
     Uninstall,
     /// `helm test` on a revision [whose tests are its `post-install` hooks](crate::stored::StoredRevision::with_post_install_as_tests).
     PostInstall,
+    /// `helm test`.
+    Test,
 }
 
 impl Operation {
@@ -121,10 +123,23 @@ impl Operation {
     pub fn spec(self, release: &Value) -> Value {
         let name = match self {
             Self::Install | Self::PostInstall => "install",
-            Self::Upgrade | Self::Rollback(_) => "upgrade",
+            Self::Upgrade | Self::Rollback(_) | Self::Test => "upgrade",
             Self::Uninstall => "uninstall",
         };
-        fleet_api::releases::spec_for(release, name)
+        let mut spec = fleet_api::releases::spec_for(release, name);
+        // A remediation takes the place of these flags, which are what an earlier agent reads.
+        for (remediation, flag) in [
+            ("installRemediation", "atomic"),
+            ("upgradeRemediation", "upgradeAtomic"),
+        ] {
+            if spec[remediation].is_object() {
+                spec[flag] = json!(false);
+            }
+        }
+        if self == Self::Test && spec["test"]["timeoutSeconds"].is_i64() {
+            spec["timeoutSeconds"] = spec["test"]["timeoutSeconds"].clone();
+        }
+        spec
     }
 }
 
@@ -187,9 +202,9 @@ pub fn operation(
                 (is_set(options.disable_hooks()), "--no-hooks"),
             ],
         ),
-        Operation::PostInstall => ("test", false, Vec::new()),
+        Operation::PostInstall | Operation::Test => ("test", false, Vec::new()),
     };
-    let waits = is_set(options.wait()) && operation != Operation::PostInstall;
+    let waits = is_set(options.wait()) && verb != "test";
     flags.extend([(waits || is_atomic, wait), (is_atomic, rollback)]);
     let has_chart = matches!(operation, Operation::Install | Operation::Upgrade);
     if has_chart {
@@ -230,6 +245,25 @@ pub fn operation(
         arguments.push(revision.to_string());
     }
     arguments
+}
+
+/// The name of the plugin in [`post_renderer`].
+const PLUGIN: &str = "tombolo";
+
+/// Returns the flags that make a command the post-renderer, and for Helm 4 the `plugin.yaml` that they name.
+pub fn post_renderer(major: Major, program: &str, arguments: &[&str]) -> (Vec<String>, Option<Value>) {
+    if major == Major::Three {
+        let arguments = arguments.iter().map(|it| format!("--post-renderer-args={it}"));
+        return (
+            arguments.chain([format!("--post-renderer={program}")]).collect(),
+            None,
+        );
+    }
+    let plugin = json!({
+        "apiVersion": "v1", "type": "postrenderer/v1", "name": PLUGIN, "version": "1.0.0", "runtime": "subprocess",
+        "runtimeConfig": {"platformCommand": [{"command": program, "args": arguments}]},
+    });
+    (vec![format!("--post-renderer={PLUGIN}")], Some(plugin))
 }
 
 /// The arguments that print a release's objects without a cluster. Values are read from standard input.

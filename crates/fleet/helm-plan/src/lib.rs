@@ -10,11 +10,14 @@ pub mod manifest;
 pub mod markers;
 pub mod output;
 pub mod ownership;
+pub mod patches;
 pub mod plan;
+pub mod remediation;
 pub mod skipped;
 pub mod spec;
 pub mod status;
 pub mod stored;
+pub mod testing;
 pub mod workload;
 
 #[cfg(test)]

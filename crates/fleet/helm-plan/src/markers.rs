@@ -25,6 +25,21 @@ pub const POST_INSTALL: &str = "apps.tombolo.io/post-install";
 /// The label that records the ServiceAccount of a root's release, for the same purpose.
 const ACCOUNT: &str = "apps.tombolo.io/service-account";
 
+/// Starts a label for each release that a release depends on. Unlike an annotation, it outlasts the start of an uninstall.
+const NEEDS: &str = "apps.tombolo.io/needs-";
+
+fn needs_label(definition: [&str; 2]) -> String {
+    format!("{NEEDS}{}", crate::spec::digest(&json!(definition)))
+}
+
+/// Returns whether the release with the first revision's Secret depends on that with the second.
+pub fn depends_on(secret: &Value, other: &Value) -> bool {
+    let [namespace, name] = FLUX_LABELS.map(|it| meta::label(other, it));
+    namespace
+        .zip(name)
+        .is_some_and(|it| meta::label(secret, &needs_label(it.into())).is_some())
+}
+
 /// Returns the namespace and name of the ServiceAccount that a revision's Secret records.
 pub fn account(secret: &Value) -> Option<(&str, &str)> {
     meta::label(secret, FLUX_LABELS[0]).zip(meta::label(secret, ACCOUNT))
@@ -97,12 +112,18 @@ pub fn marked(stored: &StoredRevision, origin: &str, release: &Value, all: &[Arc
         meta::ensure_labels(&mut secret).remove(NO_HOOKS);
     }
     let labels = meta::ensure_labels(&mut secret);
-    labels.remove(ACCOUNT);
+    labels.retain(|key, _| key != ACCOUNT && !key.starts_with(NEEDS));
     if let Some(release) = Release::of(release).filter(|_| origin == CREATED) {
         labels.extend(
             release
                 .labels()
                 .map(|(key, value)| (key.to_owned(), json!(value))),
+        );
+        labels.extend(
+            release
+                .depends_on
+                .iter()
+                .map(|[namespace, name]| (needs_label([namespace, name]), json!("true"))),
         );
         labels.extend(release.service_account.map(|it| (ACCOUNT.to_owned(), json!(it))));
     }

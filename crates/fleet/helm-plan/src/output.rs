@@ -87,6 +87,11 @@ pub fn is_ownership_conflict(error: &str) -> bool {
     error.contains("cannot be imported into the current release")
 }
 
+/// Returns whether Helm has given up waiting.
+pub fn is_timeout(error: &str) -> bool {
+    error.contains("timed out waiting") || error.contains("context deadline exceeded")
+}
+
 /// Returns whether this version of Helm lacks a flag.
 pub fn is_unknown_flag(error: &str) -> bool {
     error.starts_with("unknown flag")

@@ -87,11 +87,12 @@ pub fn step(view: &View<'_>) -> Step {
         Some(current)
             if current.split('.').next() == inputs.split('.').next() && !chart_version::is_exact(version) =>
         {
-            pull_or(&stored.chart.version, Step::Upgrade)
+            pull_or(stored.published_version(), Step::Upgrade)
         }
         // Helm reads every number as a float, so `1` must equal `1.0`. A chart from Git changes within a version.
         None if is_same_chart
             && desired.source.archive().is_none()
+            && desired.patches.is_null()
             && equal(&stored.values, &desired.values) =>
         {
             let resolved = view.pulled.unwrap_or(version);
@@ -126,20 +127,36 @@ fn is_deployed_by_flux(view: &View<'_>, stored: &StoredRevision) -> bool {
         && markers::is_rendered_by_flux(view.release, stored)
 }
 
+/// Returns whether the first upgrade after a takeover would lower the version that Flux has deployed.
+pub fn is_downgrade_at_takeover(
+    release: &Value,
+    desired: &DesiredRelease,
+    stored: &StoredRevision,
+    version: &str,
+) -> bool {
+    let [wanted, actual] = [version, &stored.chart.version].map(|it| it.split('+').next().unwrap_or(it));
+    stored.inputs().is_none()
+        && stored.info.status == "deployed"
+        && stored.chart.name == desired.source.chart_name()
+        && gotemplate::highest_version(&format!(">{wanted}"), [actual].into_iter()).is_some()
+        && markers::is_rendered_by_flux(release, stored)
+}
+
 /// Returns the newest revision that ran with the desired chart version and values. Rolling back to it needs no
 /// repository.
 pub fn earlier_revision(desired: &DesiredRelease, history: &[StoredRevision]) -> Option<i64> {
     let matching = history.iter().filter(|it| {
         matches!(it.info.status.as_str(), "superseded" | "deployed")
             && it.chart.name == desired.source.chart_name()
-            && it.chart.version.trim_start_matches('v') == desired.source.version.trim_start_matches('v')
+            && it.published_version().trim_start_matches('v')
+                == desired.source.version.trim_start_matches('v')
             && equal(&it.values, &desired.values)
     });
-    // A chart from Git changes within a version.
+    // A chart from Git changes within a version, and a revision does not record its patches.
     matching
         .map(|it| it.revision)
         .max()
-        .filter(|_| desired.source.archive().is_none())
+        .filter(|_| desired.source.archive().is_none() && desired.patches.is_null())
 }
 
 /// Returns how much longer a pending revision may belong to a running process.

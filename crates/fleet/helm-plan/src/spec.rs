@@ -1,12 +1,13 @@
 //! Validates the spec of a HelmChart or HelmRelease. No accepted value can be mistaken for a flag or a local path.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
 use fleet_api::apps::{HelmOptions, HelmRelease};
 use fleet_api::chart_archive;
 use fleet_api::entry::Digest;
-use fleet_api::{chart_version, releases, secret};
+use fleet_api::{chart_version, helm_values, releases, secret};
 use machinery::{meta, names};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -109,6 +110,8 @@ pub struct Source {
     pub version: String,
     /// Whether an OCI registry speaks plain HTTP.
     pub plain_http: bool,
+    /// Whether a range also matches OCI tags that start with `v`.
+    pub prefixed_tags: bool,
     /// From the URL's user part, until a pull secret is added.
     pub credentials: Credentials,
 }
@@ -163,6 +166,7 @@ impl Source {
             chart: chart.to_owned(),
             version: version.to_owned(),
             plain_http: spec.plain_http() == Some(true),
+            prefixed_tags: spec.prefixed_tags() == Some(true),
             credentials: Credentials { login, ca: None },
         })
     }
@@ -359,6 +363,10 @@ pub struct DesiredRelease {
     pub target: Target,
     /// The chart values, always an object.
     pub values: Value,
+    /// The paths of those values that must reach the chart as integers.
+    pub integers: Vec<String>,
+    /// `spec.patches`, or null if there are none.
+    pub patches: Value,
     /// See [`timeout`].
     pub timeout: Duration,
 }
@@ -369,7 +377,10 @@ impl DesiredRelease {
     /// # Errors
     /// For the first invalid field.
     pub fn from_release(release: &Value) -> Result<Self, SpecError> {
+        let options = HelmRelease::view(release).spec().options();
         Ok(Self {
+            integers: options.integer_values().iter().map(str::to_owned).collect(),
+            patches: json!(Some(options.patches().as_slice()).filter(|it| !it.is_empty())),
             source: Source::from_object(release)?,
             target: Target::from_release(release)?,
             values: values(HelmRelease::view(release).spec().overrides())?,
@@ -377,20 +388,32 @@ impl DesiredRelease {
         })
     }
 
-    /// Returns digests of the source and the values as `SOURCE.VALUES`. Equal inputs need no upgrade.
+    /// Returns the arguments for `--set`.
+    pub fn integer_arguments(&self) -> Vec<String> {
+        let arguments = self
+            .integers
+            .iter()
+            .filter_map(|it| helm_values::integer_argument(&self.values, it));
+        Vec::from_iter(BTreeSet::from_iter(arguments))
+    }
+
+    /// Returns digests of the source and of the values and patches as `SOURCE.VALUES`. Equal inputs need no upgrade.
     pub fn inputs(&self) -> String {
         let Source {
             repo, chart, version, ..
         } = &self.source;
-        format!(
-            "{}.{}",
-            digest(&json!([repo, chart, version])),
+        let integers = self.integer_arguments();
+        let values = if integers.is_empty() && self.patches.is_null() {
             digest(&self.values)
-        )
+        } else {
+            digest(&json!([self.values, integers, self.patches]))
+        };
+        format!("{}.{values}", digest(&json!([repo, chart, version])))
     }
 }
 
-fn digest(value: &Value) -> String {
+/// Returns 128 bits of a hash, in hexadecimal.
+pub fn digest(value: &Value) -> String {
     let hash = Sha256::digest(value.to_string());
     hash.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }

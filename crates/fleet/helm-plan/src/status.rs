@@ -3,7 +3,9 @@
 use fleet_api::apps::{self, Description, DescriptionPhase, HelmRelease};
 use fleet_api::cause::{self, Cause, Reason};
 use fleet_api::chart_values::SealedValues;
-use fleet_api::{reasons, secret};
+use fleet_api::feed::Feed;
+use fleet_api::helm_values::layers;
+use fleet_api::{reasons, releases, secret};
 use jiff::Timestamp;
 use machinery::json::list;
 use machinery::patch::merge_patch;
@@ -73,9 +75,13 @@ pub fn release(
         State::Running(Operation::Install | Operation::PostInstall) => INSTALLING,
         State::Running(Operation::Upgrade | Operation::Rollback(_)) => UPGRADING,
         State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
+        State::Running(Operation::Test) => ("deployed", "Testing"),
         State::Deployed => {
-            // Notes often print credentials.
-            let is_public = SealedValues::read(HelmRelease::view(release).spec().overrides()).is_none();
+            // Notes often print credentials. Encrypted values are no object.
+            let values = spec::values(HelmRelease::view(release).spec().overrides());
+            let is_public =
+                values.is_ok_and(|it| it.get(layers::KEY).is_none()) && !releases::is_stopped(release);
+            status["failures"] = Value::Null;
             status["notes"] =
                 json!(Some(truncate(&info.notes)).filter(|notes| is_public && !notes.is_empty()));
             ("deployed", info.description.as_str())
@@ -110,6 +116,9 @@ pub fn is_current(description: &Value, index: usize, release: &Value) -> bool {
             options.chart(),
             options.version().unwrap_or_default(),
             spec.target_namespace(),
+            [options.patches().as_slice(), options.integer_values().as_slice()],
+            options.test().json(),
+            meta::annotation(it, releases::ANNOTATION),
         )
     });
     let values = |raw: &Value| spec::values(raw).map_err(|_| SealedValues::read(raw));
@@ -128,6 +137,8 @@ pub struct Entry {
     pub state: State,
     /// [`Workload::report`](crate::workload::Workload::report) of each workload, if it is deployed or paused.
     pub workloads: Vec<Value>,
+    /// The test that makes it fail.
+    pub failed_test: Option<Feed>,
     /// How its objects differ from its manifest.
     pub drift: Vec<String>,
     /// Warnings about fields of its manifest that the member does not store.
@@ -177,7 +188,12 @@ pub fn description(
                 "observedStatus": {"workloads": entry.workloads},
             })
         });
-    let old = &description["status"];
+    let tests = entries.iter().filter_map(|entry| {
+        let mut test = entry.failed_test.as_ref()?.to_value();
+        test["observedStatus"] = json!({releases::TEST_OF: entry.chart["name"]});
+        Some(test)
+    });
+    let (deployed, old) = (deployed.chain(tests), &description["status"]);
     let mut status = json!({
         "phase": phase, "reason": Some(&message).filter(|it| !it.is_empty()),
         "manifestStatuses": Some(deployed.collect::<Vec<_>>()).filter(|it| !it.is_empty()),
@@ -234,6 +250,7 @@ fn cause_of(entry: &Entry) -> Option<Cause> {
         State::Waiting(message) | State::Failed(Failure { message, .. }) => Cause::from_text(message),
         State::Running(Operation::Install | Operation::PostInstall) => being("installed"),
         State::Running(Operation::Upgrade) => being("upgraded"),
+        State::Running(Operation::Test) => being("tested"),
         State::Running(Operation::Rollback(revision)) => {
             being(&format!("rolled back to revision {revision}"))
         }
@@ -330,6 +347,7 @@ mod tests {
                 title: index.to_string(),
                 state: state.clone(),
                 workloads: Vec::new(),
+                failed_test: None,
                 drift: Vec::new(),
                 warnings: Vec::new(),
             };
@@ -371,6 +389,7 @@ mod tests {
             title: "HelmChart team/web".to_owned(),
             state: failed(&denied.to_string()),
             workloads: Vec::new(),
+            failed_test: None,
             drift: Vec::new(),
             warnings: Vec::new(),
         };

@@ -6,6 +6,7 @@ use std::io::{Read as _, Write as _};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use fleet_api::feed::Feed;
 use fleet_api::{annotations, secret};
 use machinery::json::{equal, items, text};
 use machinery::meta;
@@ -199,8 +200,8 @@ impl StoredRevision {
     }
 
     /// Returns whether two revisions have the same values and chart. Helm does not store subcharts, so with those the
-    /// rendered objects are compared.
-    pub fn has_content_of(&self, other: &Self) -> bool {
+    /// rendered objects are compared, and also if one `is_patched`.
+    pub fn has_content_of(&self, other: &Self, is_patched: bool) -> bool {
         let [a, b] = [self, other].map(|it| {
             let chart = &unpack::<Value>(&it.secret).unwrap_or_default()["chart"];
             let files = items(&chart["templates"]).chain(items(&chart["files"]));
@@ -213,7 +214,7 @@ impl StoredRevision {
                 .manifest
                 .lines()
                 .any(|it| it.starts_with("# Source: ") && it.contains("/charts/"));
-            let is_complete = !has_subcharts && chart["metadata"]["dependencies"].is_null();
+            let is_complete = !is_patched && !has_subcharts && chart["metadata"]["dependencies"].is_null();
             (is_complete.then(|| json!([files, chart["values"]])), objects)
         });
         // Flux appends the commit to the version.
@@ -252,6 +253,11 @@ impl StoredRevision {
         self.info.status == "failed" && starts.iter().any(|it| self.info.description.starts_with(it))
     }
 
+    /// Whether it has failed or was interrupted, also if it is superseded since.
+    pub fn is_failure(&self) -> bool {
+        self.info.description.contains(" failed: ") || self.info.description.starts_with("Interrupted in ")
+    }
+
     /// Whether this is an install that failed in its pre-install hooks, before any object was applied.
     pub fn has_failed_before_install(&self) -> bool {
         self.info.status == "failed" && self.info.description.contains(FAILED_PRE_INSTALL)
@@ -263,23 +269,49 @@ impl StoredRevision {
     /// # Errors
     /// If the Secret cannot be decoded.
     pub fn with_post_install_as_tests(&self) -> Result<Option<Value>, DecodeError> {
-        let mut record: Value = unpack(&self.secret)?;
         let runs_at = |hook: &Value, event| items(&hook["events"]).any(|it| it == event);
-        let mut hooks = Vec::from_iter(
-            items(&record["hooks"])
-                .filter(|it| runs_at(it, "post-install"))
-                .cloned(),
-        );
-        if hooks.iter().all(|it| runs_at(it, "post-upgrade")) {
+        let record: Value = unpack(&self.secret)?;
+        if items(&record["hooks"]).all(|it| !runs_at(it, "post-install") || runs_at(it, "post-upgrade")) {
+            return Ok(None);
+        }
+        self.with_tests(|it| runs_at(it, "post-install"))
+    }
+
+    /// Returns the Secret with the selected hooks as its only tests, unless there are none.
+    ///
+    /// # Errors
+    /// If the Secret cannot be decoded.
+    pub fn with_tests(&self, selects: impl Fn(&Value) -> bool) -> Result<Option<Value>, DecodeError> {
+        let mut record: Value = unpack(&self.secret)?;
+        let mut hooks = Vec::from_iter(items(&record["hooks"]).filter(|it| selects(it)).cloned());
+        if hooks.is_empty() {
             return Ok(None);
         }
         for hook in &mut hooks {
-            hook["events"] = json!(["test"]);
+            (hook["events"], hook["last_run"]) = (json!(["test"]), json!({}));
         }
         record["hooks"] = json!(hooks);
         let mut secret = self.secret.clone();
         secret["data"]["release"] = pack(&record);
         Ok(Some(secret))
+    }
+
+    /// Returns the selected test that Helm has recorded as failed, if any.
+    pub fn failed_test(&self, selects: impl Fn(&Value) -> bool) -> Option<Feed> {
+        let record: Value = unpack(&self.secret).ok()?;
+        let hook = items(&record["hooks"]).find(|it| it["last_run"]["phase"] == "Failed" && selects(it))?;
+        let objects = manifest::hook_objects(text(&hook["manifest"]), meta::namespace(&self.secret));
+        objects.first().map(Feed::from_object)
+    }
+
+    /// Returns the version in which its chart can be pulled. Flux replaces the build metadata of an OCI chart with its digest.
+    pub fn published_version(&self) -> &str {
+        let is_digest = |it: &str| it.len() == 12 && it.bytes().all(|it| it.is_ascii_hexdigit());
+        let version = &*self.chart.version;
+        version
+            .split_once('+')
+            .filter(|it| is_digest(it.1))
+            .map_or(version, |it| it.0)
     }
 
     /// Whether Helm refuses to touch the release because an operation has not finished.
@@ -402,7 +434,7 @@ mod tests {
             (json!({"chart": {"metadata": {"version": "1.0.0+abc"}}}), true),
             (json!({"chart": {"metadata": {"version": "1.0.1"}}}), false),
         ] {
-            assert_eq!(base.has_content_of(&with(&changes)), expected, "{changes}");
+            assert_eq!(base.has_content_of(&with(&changes), false), expected, "{changes}");
         }
     }
 

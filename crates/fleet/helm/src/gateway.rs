@@ -101,8 +101,8 @@ pub(crate) struct Edits {
     pub(crate) labels: Vec<Label>,
     /// Whether the objects that Helm creates record that, because the release's origin does not tell.
     pub(crate) is_adopted: bool,
-    /// The Secret that Helm sees in place of the release's revisions. Its changes to it are dropped.
-    pub(crate) revision: Option<Value>,
+    /// The Secret that Helm sees in place of the release's revisions. Its changes to it do not reach the cluster.
+    pub(crate) revision: Option<Arc<Mutex<Value>>>,
 }
 
 struct Upstream {
@@ -120,7 +120,10 @@ impl Upstream {
         let is_revision = path.contains("/secrets/sh.helm.release.v1.");
         if let Some(revision) = &self.edits.revision {
             let query = request.uri().query().unwrap_or_default();
-            let mut secret = revision.clone();
+            if is_revision && request.method() == Method::PUT {
+                revision.locked()["data"] = body_of(request)?["data"].take();
+            }
+            let mut secret = revision.locked().clone();
             (secret["apiVersion"], secret["kind"]) = (json!("v1"), json!("Secret"));
             if path.ends_with("/secrets") && query.contains("owner%3Dhelm") {
                 let list = json!({"apiVersion": "v1", "kind": "SecretList", "items": [secret]});
@@ -218,7 +221,7 @@ impl Upstream {
     }
 }
 
-/// Labels a write of an object of the release. A post-renderer would have to be a plugin in Helm 4.
+/// Labels a write of an object of the release. Unlike a post-renderer, this costs no process.
 fn add_labels(request: &mut Request<Bytes>, edits: &Edits) {
     let records_origin = edits.is_adopted && request.method() == Method::POST;
     if (records_origin || !edits.labels.is_empty())

@@ -90,7 +90,8 @@ pub(crate) fn copy_of(secret: &Value) -> Value {
     })
 }
 
-/// Copies the revisions that Flux has stored in `storage` to the release's namespace, unless that has newer ones.
+/// Copies the revisions that Flux has stored in `storage` to the release's namespace, unless that has one that was deployed later.
+/// Their numbers say nothing, because the two histories may be unrelated.
 pub(crate) async fn take_over(member: &Client, target: &Target, storage: &str) -> Result<(), Error> {
     let own = History::read(member, target, &target.namespace).await?;
     own.check(target)?;
@@ -99,7 +100,11 @@ pub(crate) async fn take_over(member: &Client, target: &Target, storage: &str) -
     }
     let flux = History::read(member, target, storage).await?;
     if let Some(newest) = flux.newest().filter(|_| flux.check(target).is_ok()) {
-        if flux.number() >= own.number() {
+        let time = |it: &StoredRevision| it.info.last_deployed.parse::<jiff::Timestamp>().ok();
+        if own
+            .newest()
+            .is_none_or(|it| (time(it), it.revision) <= (time(newest), newest.revision))
+        {
             own.replace(&flux.revisions).await?;
         }
         let patch = json!({"metadata": {"annotations": {COPIED: "true"}}});

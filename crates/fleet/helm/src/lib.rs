@@ -10,8 +10,10 @@ mod credential_helpers;
 mod error;
 mod gateway;
 mod history;
+pub mod post_render;
 mod program;
 mod pull;
+pub mod registry;
 mod releases;
 mod render;
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clock::Env;
 use futures::future::BoxFuture;
 use helm_plan::command::{self, Major, Operation, Schema};
+use helm_plan::patches::Patches;
 use helm_plan::spec::{self, Target};
 use k8s_client::{CancellationToken, Client};
 use runtime::subprocess::{self, Limits, Workspace};
@@ -18,6 +19,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::admission::Admission;
 use crate::error::Error;
 use crate::gateway::{Edits, Gateway};
+use crate::post_render;
 use crate::pull::{Chart, PullCache};
 use crate::render::{MAX_OUTPUT_BYTES, Render, RenderCache};
 
@@ -229,7 +231,8 @@ impl Helm {
             .run_until_cancelled(permits)
             .await
             .ok_or(subprocess::Error::Interrupted)?;
-        tracing::debug!(?arguments, "running helm");
+        let logged = Vec::from_iter(arguments.iter().filter(|it| !it.starts_with("--set=")));
+        tracing::debug!(arguments = ?logged, "running helm");
         let limits = Limits {
             size,
             time: timeout,
@@ -258,12 +261,13 @@ impl Helm {
         let (workspace, stop) = (Workspace::new("helm")?, CancellationToken::new());
         self.major(&stop).await?;
         std::fs::write(workspace.path().join(command::ARCHIVE), archive)?;
-        let arguments = command::template(
+        let mut arguments = command::template(
             &release.target,
             spec,
             kubernetes_version,
             self.preview_schema(archive),
         );
+        arguments.splice(1..1, set_flags(&release.integer_arguments()));
         let values = values_file(&release.values);
         let manifest = self
             .run_within(
@@ -276,9 +280,11 @@ impl Helm {
             )
             .await
             .map_err(|error| Error::from_process(&self.0.options.binary, &error))?;
+        let namespace = &release.target.namespace;
+        let patched = Patches::new(spec, namespace).and_then(|it| it.apply(&manifest));
         Ok(helm_plan::manifest::all_objects(
-            &manifest,
-            &release.target.namespace,
+            &patched.map_err(Error::Failed)?,
+            namespace,
         ))
     }
 
@@ -299,7 +305,7 @@ impl Helm {
         if let Some(model) = &self.0.model {
             let content = job
                 .content
-                .map(|(chart, values)| (chart.version.as_str(), values));
+                .map(|(chart, desired)| (chart.version.as_str(), &desired.values));
             let running = model.execute(Invocation {
                 arguments: &arguments,
                 content,
@@ -315,20 +321,33 @@ impl Helm {
         let (mut workspace, gateway) = (Workspace::new("helm")?, Gateway::bind(env).await?);
         workspace.set_env_to_secret_file("KUBECONFIG", gateway.kubeconfig().to_string().as_bytes())?;
         let mut values = String::new();
-        if let Some((chart, supplied)) = job.content {
+        if let Some((chart, desired)) = job.content {
             std::fs::write(workspace.path().join(command::ARCHIVE), &chart.archive)?;
-            values = values_file(supplied);
+            values = values_file(&desired.values);
+            arguments.splice(1..1, set_flags(&desired.integer_arguments()));
+            if !desired.patches.is_null() {
+                let flags =
+                    post_render::install(&mut workspace, major, &desired.patches, &job.target.namespace)?;
+                arguments.splice(1..1, flags);
+            }
         }
         // The timeout applies anew to hooks, to the wait and to a rollback.
         let timeout = spec::timeout(job.spec) * 4 + MARGIN;
         tokio::select! {
             result = self.run(&workspace, &arguments, values.as_bytes(), timeout, stop) => match result {
-                Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
+                Err(Error::Failed(text)) => {
+                    let own = text.split_once(post_render::ERROR).map_or(&*text, |it| it.1);
+                    Err(Error::Failed(own.replace(&gateway.url, "")))
+                }
                 other => other.map(drop),
             },
             () = gateway.serve(cluster, &job.admission, &job.edits) => unreachable!("it serves until it is dropped"),
         }
     }
+}
+
+pub(crate) fn set_flags(integers: &[String]) -> impl Iterator<Item = String> {
+    integers.iter().map(|it| format!("--set={it}"))
 }
 
 /// Encodes values so that Helm reads them back unchanged. It parses them as YAML, and Helm 4 drops a last line that has
@@ -376,7 +395,7 @@ pub(crate) struct Job<'a> {
     /// The HelmRelease's spec.
     pub(crate) spec: &'a Value,
     /// The chart and its values, unless it is an uninstall.
-    pub(crate) content: Option<(&'a Chart, &'a Value)>,
+    pub(crate) content: Option<(&'a Chart, &'a spec::DesiredRelease)>,
     pub(crate) admission: Admission,
     /// Whether the admission checks who owns existing objects, in place of Helm.
     pub(crate) takes_ownership: bool,

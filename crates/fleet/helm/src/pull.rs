@@ -9,10 +9,11 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use distribution::mask::Redactor;
 use fleet_api::chart_version;
-use helm_plan::archive;
 use helm_plan::command::{self, Schema, Trust};
 use helm_plan::spec::Source;
+use helm_plan::{archive, output};
 use k8s_client::CancellationToken;
+use oci_client::secrets::RegistryAuth;
 use runtime::subprocess::Workspace;
 use serde_json::Value;
 use tokio::sync::OnceCell;
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::program::Helm;
+use crate::registry;
 
 /// The archive size limit. Helm stores a chart with its release, in a Secret of 1 MiB, but without the subcharts.
 const ARCHIVE_LIMIT: usize = 16 << 20;
@@ -114,6 +116,22 @@ fn has_self_contained_schemas(archive: &[u8], depth: usize) -> bool {
     archive::unpack(archive).is_ok_and(|files| files.iter().all(is_safe))
 }
 
+/// Returns the highest version among all tags of an OCI chart that is in its range.
+async fn highest_tag(source: &Source) -> Result<String, String> {
+    let login = source.credentials.login.clone();
+    let repository = registry::Repository {
+        url: &format!("{}/{}", source.repo, source.chart),
+        plain_http: source.plain_http,
+        ca: source.credentials.ca.as_deref(),
+        auth: login.map_or(RegistryAuth::Anonymous, |(user, password)| {
+            RegistryAuth::Basic(user, password)
+        }),
+    };
+    let mut tags = repository.tags(&repository.connect()?).await?;
+    tags.retain(|it| chart_version::is_exact(&it.replace('_', "+")));
+    Ok(registry::highest_tag(&source.version, &tags)?.replace('_', "+"))
+}
+
 impl Helm {
     /// Returns whether a preview checks a chart's values, as agents will. Unless the options say so, it does only if the
     /// schemas refer to nothing outside themselves, because the chart may come from anybody's pull request.
@@ -167,6 +185,35 @@ impl Helm {
             let (version, archive) = (source.version.clone(), Vec::new());
             return Ok(Arc::new(Chart { version, archive }));
         }
+        let is_exact = chart_version::is_exact(&source.version);
+        let with = |version: String| Source {
+            version,
+            ..source.clone()
+        };
+        if source.registry().is_none() || source.version.is_empty() {
+            return self.run_pull(source).await;
+        } else if source.prefixed_tags && !is_exact {
+            return self
+                .run_pull(&with(highest_tag(source).await.map_err(Error::Failed)?))
+                .await;
+        }
+        // A resolved version is that of `Chart.yaml`, and the tag may differ from it by a `v`.
+        match self.run_pull(source).await {
+            Err(Error::Failed(error)) if is_exact && output::is_absent(&error) => {
+                let other = source
+                    .version
+                    .strip_prefix('v')
+                    .map_or(format!("v{}", source.version), str::to_owned);
+                let pulled = self.run_pull(&with(other)).await.ok();
+                pulled
+                    .filter(|it| it.version == source.version)
+                    .ok_or(Error::Failed(error))
+            }
+            pulled => pulled,
+        }
+    }
+
+    async fn run_pull(&self, source: &Source) -> PullResult {
         let no_stop = CancellationToken::new();
         let major = self.major(&no_stop).await?;
         let mut workspace = Workspace::new("helm")?;

@@ -3,7 +3,9 @@
 
 mod reconcile;
 mod report;
+mod sources;
 mod uninstall;
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -12,6 +14,7 @@ use std::time::Duration;
 
 use clock::{Backoff, Env, MutexExt as _};
 use deployer::{Deployer, ReleaseDrift};
+use distribution::rollout::sync_windows;
 use fleet_api::annotations::SYNC;
 use fleet_api::apps::Description;
 use fleet_api::{apps, pause};
@@ -28,7 +31,8 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::report::Watches;
+use self::sources::Sources;
+use self::watches::Watches;
 use crate::program::Helm;
 
 /// Changes within this window trigger a single report.
@@ -125,6 +129,7 @@ impl Releases {
             rendered: Mutex::default(),
             locks: Mutex::default(),
             watches: Watches::default(),
+            sources: Sources::default(),
         };
         // Boxed, so that a cluster without charts does not hold its memory.
         Box::pin(controller.run()).await;
@@ -159,6 +164,7 @@ struct Record {
     /// The workloads of a deployed release, each with its live state right after the Helm run.
     workloads: Vec<(Workload, Option<Value>)>,
     retry: Option<Retry>,
+    failed_test: Option<fleet_api::feed::Feed>,
     drift: ReleaseDrift,
     /// Set by a pass that found the release paused.
     pause: Option<pause::Confirmation>,
@@ -209,7 +215,9 @@ struct Controller<'a> {
     rendered: Mutex<BTreeMap<String, Rendered>>,
     /// The releases being reconciled. Two HelmReleases may name the same one.
     locks: Mutex<Vec<Target>>,
-    watches: Watches,
+    /// By the kinds of the releases' workloads.
+    watches: Watches<&'static str>,
+    sources: Sources,
 }
 
 impl Controller<'_> {
@@ -226,6 +234,12 @@ impl Controller<'_> {
             .on_change(&self.config.descriptions, |it| self.description_changed(it))
             .on_event(self.watches.changes(), |(kind, it)| {
                 self.workload_changed(kind, &it)
+            })
+            .on_event(self.sources.watches.changes(), |(source, it)| {
+                self.sources
+                    .readers(&source, &it)
+                    .into_iter()
+                    .for_each(|it| self.queue.add(it));
             })
             .on_event(self.config.deployer.new_holders(), |it| {
                 self.requeue_holder(it.as_ref())
@@ -250,6 +264,13 @@ impl Controller<'_> {
             for release in self.releases_of(change.object()) {
                 self.queue.add_after(meta::name(&release).to_owned(), delay);
             }
+        }
+        let [before, after] =
+            [&change.old, &change.new].map(|it| meta::annotation(it.as_deref()?, sync_windows::ANNOTATION));
+        if before != after {
+            self.releases_of(change.object())
+                .iter()
+                .for_each(|it| self.queue.add(meta::name(it).to_owned()));
         }
         // The hub passes neither an edit nor a `tombolo sync` on to a terminating HelmRelease.
         let [before, after] = [&change.old, &change.new].map(|it| {

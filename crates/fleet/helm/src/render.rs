@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex};
 use clock::{LruCache, MutexExt as _};
 use fleet_api::entry::Digest;
 use helm_plan::command::{self, Schema};
+use helm_plan::patches::Patches;
 use helm_plan::spec::Target;
 use k8s_client::CancellationToken;
 use runtime::subprocess::{self, Workspace};
 use serde_json::{Value, json};
 
 use crate::error::Error;
-use crate::program::{Helm, MARGIN, values_file};
+use crate::program::{Helm, MARGIN, set_flags, values_file};
 
 pub(crate) const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 const CACHE_BYTES: usize = 32 << 20;
@@ -47,6 +48,15 @@ impl Helm {
     /// # Errors
     /// If Helm cannot be run or exceeds a limit, which may be transient.
     pub async fn render(&self, render: Render<'_>) -> Result<Result<Arc<str>, String>, Error> {
+        let output = self.render_unpatched(render).await?;
+        let patch = |output: Arc<str>| match Patches::new(render.spec, &render.target.namespace)? {
+            patches if patches.is_empty() => Ok(output),
+            patches => patches.apply(&output).map(Arc::from),
+        };
+        Ok(output.and_then(patch))
+    }
+
+    async fn render_unpatched(&self, render: Render<'_>) -> Result<Result<Arc<str>, String>, Error> {
         if let Some(model) = &self.0.model {
             return Ok(model.render(&render).map(Arc::from));
         }
@@ -62,7 +72,7 @@ impl Helm {
                 .api_versions
                 .iter()
                 .map(|it| format!("--api-versions={it}"))
-                .chain(render.integers.iter().map(|it| format!("--set={it}"))),
+                .chain(set_flags(render.integers)),
         );
         let values = values_file(render.values);
         let inputs = json!([

@@ -47,10 +47,11 @@ pub(super) fn print_objects(
                 &it.content.parts,
                 it.content.parts.first().cloned().unwrap_or_default(),
             );
-            problems.extend_from_slice(&it.holds);
+            let holds = [&it.holds[..], &it.release_holds].concat();
+            problems.extend_from_slice(&holds);
             print(json!({
                 "directory": directory, "application": name, "parent": it.ancestors.first(), "position": it.position,
-                "definition": *it.definition, "holds": it.holds, "suspendedBy": it.suspended_by, "built": !parts.is_empty(),
+                "definition": *it.definition, "holds": holds, "suspendedBy": it.suspended_by, "built": !parts.is_empty(),
                 "warnings": Vec::from_iter(parts.iter().flat_map(|it| it.warnings.iter().chain(it.built.iter().flat_map(|it| &it.warnings)))),
                 "objects": list(&manifests.objects), "skipped": list(&manifests.skipped),
                 "definitions": Vec::from_iter(manifests.definitions.iter().map(|it| &*it.0)),
@@ -84,6 +85,7 @@ impl<'a> Preview<'a> {
             },
             Vec::new(),
         );
+        crate::roots::warn_of_copies(hub, root).await;
         let live = roots::deliveries(hub, root).await?;
         let live = BTreeMap::from_iter(live.iter().map(|it| (meta::name(&it.0), it)));
         for (name, planned) in &all.planned {
@@ -107,7 +109,8 @@ impl<'a> Preview<'a> {
                 _ if !planned.holds.is_empty() => "held",
                 _ if own.is_empty() => "removed",
                 Some((source, subscription))
-                    if fleet_status::overview::condition(source, SYNCED)["status"] == "True"
+                    if (fleet_status::overview::condition(source, SYNCED)["status"] == "True"
+                        || !planned.release_holds.is_empty())
                         && meta::annotation(subscription, RENDERED_DIGEST)
                             == Some(&planned.digest.to_string()) =>
                 {
@@ -126,7 +129,7 @@ impl<'a> Preview<'a> {
                 .insert(name, (state, objects.unwrap_or(0), releases.unwrap_or(0)));
             preview
                 .problems
-                .extend(planned.holds.iter().map(|it| format!("{name}: {it}")));
+                .extend(planned.problems().iter().map(|it| format!("{name}: {it}")));
             if ["new", "changed", "removed"].contains(&state) {
                 options
                     .siblings

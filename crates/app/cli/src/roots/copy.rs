@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::sync::Arc;
 
 use adoption::Id;
 use application::DryRunMode;
 use application::source::{Operation, change, list_clusters};
+use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::Digest;
 use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
-use fleet_api::roots::{FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
+use fleet_api::roots::{FOR_CLUSTERS, FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
 use fleet_api::sources::Source;
 use fleet_client::{Hub, Lister as _, SubscriptionName};
 use jiff::Timestamp;
@@ -17,6 +19,7 @@ use machinery::{ApiResource, meta, names};
 use serde_json::{Value, json};
 
 use super::member;
+use super::survey::name_clusters;
 use crate::Error;
 
 /// What is copied, and from where.
@@ -36,8 +39,60 @@ pub struct CopyOptions {
     pub is_optional: bool,
 }
 
-/// The contents by their directories. `None` is for all that have none of their own.
-type Contents = BTreeMap<Option<String>, Value>;
+/// Which clusters a copy is for.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Scope {
+    /// `None` is for all directories that have no copy of their own.
+    directory: Option<String>,
+    /// The comma-separated IDs of the only clusters in them.
+    clusters: Option<String>,
+}
+
+impl Scope {
+    fn of(copy: &Value) -> Self {
+        let [directory, clusters] =
+            [FOR_DIRECTORY, FOR_CLUSTERS].map(|it| meta::annotation(copy, it).map(str::to_owned));
+        Self { directory, clusters }
+    }
+
+    fn describe(&self) -> String {
+        match (&self.clusters, &self.directory) {
+            (Some(ids), _) => format!("{} cluster(s)", ids.split(',').count()),
+            (None, directory) => directory.as_deref().unwrap_or("all directories").to_owned(),
+        }
+    }
+}
+
+type Contents = BTreeMap<Scope, Value>;
+
+/// The directory of a cluster and its object, by the cluster's ID.
+type Originals = BTreeMap<String, (Option<String>, Option<Value>)>;
+
+/// Returns one copy for each directory whose clusters agree, and otherwise one for each distinct content. `is_partial` says that
+/// a directory may have further clusters with copies of their own.
+fn group(originals: &Originals, is_partial: bool) -> Contents {
+    let mut all = BTreeMap::<_, BTreeMap<String, (&Option<Value>, Vec<&str>)>>::new();
+    for (id, (directory, content)) in originals {
+        all.entry(directory)
+            .or_default()
+            .entry(json!(content).to_string())
+            .or_insert((content, Vec::new()))
+            .1
+            .push(id);
+    }
+    let mut contents = Contents::new();
+    for (directory, groups) in all {
+        let is_shared = groups.len() == 1 && !is_partial;
+        for (content, ids) in groups.into_values() {
+            let scope = Scope {
+                directory: directory.clone(),
+                clusters: (!is_shared).then(|| ids.join(",")),
+            };
+            contents.extend(content.clone().map(|it| (scope, it)));
+        }
+    }
+    contents
+}
 
 fn parse(text: &str) -> Result<(ApiResource, Id), Error> {
     let invalid = || {
@@ -65,7 +120,13 @@ fn content(object: &Value) -> Value {
         .collect()
 }
 
-async fn from_clusters(hub: &Hub, root: &Value, options: &CopyOptions) -> Result<Contents, Error> {
+/// `old` are the copies that the hub has.
+async fn from_clusters(
+    hub: &Hub,
+    root: &Value,
+    options: &CopyOptions,
+    old: &[Arc<Value>],
+) -> Result<Contents, Error> {
     let (resource, id) = parse(&options.object)?;
     let selector = options.selector.as_deref();
     selector.map(fleet_client::parse_selector).transpose()?;
@@ -91,48 +152,56 @@ async fn from_clusters(hub: &Hub, root: &Value, options: &CopyOptions) -> Result
             "{it}\nRead only some clusters with --selector, or a file with -f"
         ))
     })?;
-    let (title, has_path, mut all) = (
+    let (title, has_path) = (
         format!("{} {id}", resource.kind),
         Source::view(root).spec().path().is_some(),
-        BTreeMap::new(),
     );
-    for ((directory, found), cluster) in read.iter().zip(clusters.iter().map(|it| meta::name(it))) {
-        let (expected, first) = *all.entry(directory).or_insert((found, cluster));
-        if expected != found {
-            let hint = if has_path {
-                format!(", which share the directory {directory};")
-            } else {
-                "; give the root's --path, or".to_owned()
-            };
-            return Err(Error::Failed(format!(
-                "{title} differs between the clusters {first} and {cluster}{hint} choose one with --selector"
-            )));
-        }
-    }
     let Some(first) = read.iter().find_map(|it| it.1.as_ref()) else {
         return Err(Error::Missing(format!(
             "none of {} cluster(s) has {title}; store an empty copy with --optional, or read a file with -f",
             read.len()
         )));
     };
-    if read.iter().all(|it| it.1.as_ref() == Some(first)) && !(has_path && options.selector.is_some()) {
-        return Ok([(None, first.clone())].into());
+    // The clusters that are not read keep their own copies.
+    let mut originals = Originals::new();
+    for (copy, Scope { directory, clusters }) in old
+        .iter()
+        .filter(|_| selector.is_some())
+        .map(|it| (it, Scope::of(it)))
+    {
+        let ids = clusters.iter().flat_map(|it| it.split(','));
+        originals.extend(ids.map(|it| (it.to_owned(), (directory.clone(), Some(content(copy))))));
     }
-    for (directory, _) in all.iter().filter(|it| it.1.0.is_none()) {
+    let is_partial = !originals.is_empty();
+    if !is_partial && read.iter().all(|it| it.1.as_ref() == Some(first)) && !(has_path && selector.is_some())
+    {
+        return Ok([(Scope::default(), first.clone())].into());
+    }
+    let lacking = Vec::from_iter(
+        read.iter()
+            .zip(&clusters)
+            .filter(|it| it.0.1.is_none())
+            .map(|it| meta::name(it.1)),
+    );
+    if !lacking.is_empty() {
         hub.warn(&format!(
-            "the clusters of {directory} lack {title}; --optional stores an empty copy for them"
+            "the clusters {} lack {title}; --optional stores an empty copy for them",
+            name_clusters(&lacking)
         ));
     }
-    Ok(read
-        .into_iter()
-        .filter_map(|it| Some((Some(it.0), it.1?)))
-        .collect())
+    for ((directory, found), cluster) in read.into_iter().zip(&clusters) {
+        originals.insert(
+            ManagedCluster::view(cluster).spec().cluster_id().to_owned(),
+            (has_path.then_some(directory), found),
+        );
+    }
+    Ok(group(&originals, is_partial))
 }
 
 /// Copies an object to the hub, and has the root read it if that exists.
 ///
 /// # Errors
-/// Returns an [`Error`] before any write if a cluster cannot be read, or if those of one directory differ.
+/// Returns an [`Error`] before any write if a cluster cannot be read.
 pub async fn copy(
     hub: &Hub,
     name: &SubscriptionName,
@@ -147,28 +216,6 @@ pub async fn copy(
     );
     let planned =
         json!({"metadata": {"namespace": namespace}, "spec": {"path": options.path, "clusterSelector": {}}});
-    let contents = match options
-        .file
-        .as_ref()
-        .map(|it| crate::read(std::slice::from_ref(it)))
-        .transpose()?
-        .as_deref()
-    {
-        None => from_clusters(hub, live.as_ref().unwrap_or(&planned), options).await?,
-        Some([only]) if meta::kind(only) == resource.kind && only["sops"].is_null() => {
-            let directory = options
-                .directory
-                .as_deref()
-                .map(|it| it.trim_start_matches("./").trim_matches('/').to_owned());
-            [(directory, content(only))].into()
-        }
-        Some(_) => {
-            return Err(Error::Usage(format!(
-                "-f: expected one {} that is not encrypted",
-                resource.kind
-            )));
-        }
-    };
     let (kind, failed) = (resource.kind.to_lowercase(), || {
         Error::hub(format!("cannot copy {}", options.object))
     });
@@ -179,12 +226,70 @@ pub async fn copy(
         .await
         .map_err(failed())?;
     old.retain(|it| meta::annotation(it, FOR_NAME).unwrap_or(meta::name(it)) == id.name);
-    for (directory, mut object) in contents {
+    let contents = match options
+        .file
+        .as_ref()
+        .map(|it| crate::read(std::slice::from_ref(it)))
+        .transpose()?
+        .as_deref()
+    {
+        None => from_clusters(hub, live.as_ref().unwrap_or(&planned), options, &old).await?,
+        Some([only]) if meta::kind(only) == resource.kind && only["sops"].is_null() => {
+            let directory = options
+                .directory
+                .as_deref()
+                .map(|it| it.trim_start_matches("./").trim_matches('/').to_owned());
+            [(
+                Scope {
+                    directory,
+                    clusters: None,
+                },
+                content(only),
+            )]
+            .into()
+        }
+        Some(_) => {
+            return Err(Error::Usage(format!(
+                "-f: expected one {} that is not encrypted",
+                resource.kind
+            )));
+        }
+    };
+    // Only a reading of all clusters supersedes the copies for directories. Two copies for one cluster would stop the root.
+    let is_replaced = |it: &Value| {
+        let scope = Scope::of(it);
+        options.file.is_none()
+            && (options.selector.is_none() || scope.clusters.is_some())
+            && !contents.contains_key(&scope)
+    };
+    let replaced = Vec::from_iter(old.extract_if(.., |it| is_replaced(it)));
+    let (first, last): (Vec<_>, Vec<_>) = replaced.iter().partition(|it| Scope::of(it).clusters.is_some());
+    let delete = async |copies: Vec<&Arc<Value>>, out: &mut (dyn Write + Send)| {
+        for copy in copies.into_iter().map(|it| meta::name(it)) {
+            hub.client
+                .delete(&resource, namespace, copy, &DeleteOptions::background())
+                .await
+                .map_err(failed())?;
+            writeln!(out, "{kind}/{copy} deleted")?;
+        }
+        Ok::<_, Error>(())
+    };
+    delete(first, out).await?;
+    for (scope, mut object) in contents {
+        let Scope { directory, clusters } = &scope;
         let own = old
             .iter()
-            .position(|it| meta::annotation(it, FOR_DIRECTORY) == directory.as_deref())
+            .position(|it| Scope::of(it) == scope)
             .map(|it| old.remove(it));
-        let digest = Digest::from_bytes(json!([name.name, id, directory]).to_string().as_bytes());
+        let digest = Digest::from_bytes(
+            Value::from_iter(
+                [json!(name.name), json!(id), json!(directory)]
+                    .into_iter()
+                    .chain(clusters.as_deref().map(Value::from)),
+            )
+            .to_string()
+            .as_bytes(),
+        );
         let fresh = format!(
             "{}-{:.100}-{:.8}",
             name.name,
@@ -192,7 +297,7 @@ pub async fn copy(
             digest.hex()
         );
         let copy = own.as_deref().map_or(&*fresh, meta::name);
-        let metadata = json!({"name": copy, "labels": {ROOT: name.name, FOR_NAMESPACE: id.namespace}, "annotations": {FOR_NAME: id.name, FOR_DIRECTORY: directory}});
+        let metadata = json!({"name": copy, "labels": {ROOT: name.name, FOR_NAMESPACE: id.namespace}, "annotations": {FOR_NAME: id.name, FOR_DIRECTORY: directory, FOR_CLUSTERS: clusters}});
         machinery::patch::merge_patch(
             &mut object,
             &json!({"apiVersion": "v1", "kind": resource.kind, "metadata": metadata}),
@@ -202,24 +307,9 @@ pub async fn copy(
             None => hub.client.create(&resource, namespace, &object).await,
         };
         written.map_err(failed())?;
-        writeln!(
-            out,
-            "{kind}/{copy} copied for {}",
-            directory.as_deref().unwrap_or("all directories")
-        )?;
+        writeln!(out, "{kind}/{copy} copied for {}", scope.describe())?;
     }
-    // Only a reading of all clusters supersedes the other copies.
-    for copy in old
-        .iter()
-        .filter(|_| options.file.is_none() && options.selector.is_none())
-        .map(|it| meta::name(it))
-    {
-        hub.client
-            .delete(&resource, namespace, copy, &DeleteOptions::background())
-            .await
-            .map_err(failed())?;
-        writeln!(out, "{kind}/{copy} deleted")?;
-    }
+    delete(last, out).await?;
     if live.is_some() {
         change(hub, name, Operation::Sync { force: false, now }, DryRunMode::No).await?;
         writeln!(

@@ -94,7 +94,7 @@ impl Member {
     }
 
     pub(super) fn tree<'a>(&self, root: &Value, all: &'a Applications) -> Result<&'a Tree, String> {
-        let directory = self.directory(root)?;
+        let directory = all.expansion.variant(self.directory(root)?, &self.cluster);
         let tree = all
             .expansion
             .directories

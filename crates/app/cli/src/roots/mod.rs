@@ -4,6 +4,7 @@ mod argocd;
 mod copy;
 mod hand_back;
 mod member;
+mod originals;
 pub(crate) mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use serde_json::Value;
 
 pub use self::copy::{CopyOptions, copy};
 pub use self::hand_back::hand_back;
+pub(crate) use self::originals::warn_of_copies;
 use crate::Error;
 use crate::plan::new_source::failed;
 pub use crate::plan::root::plan_checkout;
@@ -241,7 +243,9 @@ pub(crate) async fn report(
 ) -> Result<(), Error> {
     // Only the answer to a request tells a current failure from an earlier one.
     sync_where(hub, root, Operation::Sync { force: false, now }, |it| {
-        has_reported(it) && condition(it, SYNCED)["status"] == "False"
+        has_reported(it)
+            && (condition(it, SYNCED)["status"] == "False"
+                || Source::view(it).status().revision().correction().is_present())
     })
     .await?;
     let commit = Source::view(root).status().revision();

@@ -25,6 +25,13 @@ enum Finding {
     Problem(String),
 }
 
+pub(super) fn name_clusters(names: &[&str]) -> String {
+    match names.split_at_checked(MAX_NAMED_CLUSTERS) {
+        Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
+        Some(_) | None => names.join(", "),
+    }
+}
+
 /// Prints the warnings, and returns the problems. Each is reported once, with its clusters.
 pub(crate) async fn run(
     hub: &Hub,
@@ -91,10 +98,7 @@ pub(crate) async fn run(
         }
     }
     for (finding, names) in findings {
-        let names = match names.split_at_checked(MAX_NAMED_CLUSTERS) {
-            Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
-            Some(_) | None => names.join(", "),
-        };
+        let names = name_clusters(&names);
         match finding {
             Finding::Warning(it) => hub.warn(&sanitize(&format!("in {names}: {it}"))),
             Finding::Problem(it) => problems.push(format!("in {names}: {it}")),

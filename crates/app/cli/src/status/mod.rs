@@ -67,6 +67,12 @@ pub async fn status(
                     }
                 }
                 if !options.watch {
+                    let roots = snapshot.sources.iter().filter(|it| {
+                        subscription.is_some() && fleet_api::sources::Source::view(it).is_root()
+                    });
+                    for root in roots {
+                        crate::roots::warn_of_copies(hub, root).await;
+                    }
                     return Ok(report.healthy);
                 }
                 printed = Some(report);

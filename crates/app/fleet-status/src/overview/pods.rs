@@ -144,8 +144,15 @@ pub fn workloads(feed: &Feed, descriptions: &[Value]) -> Vec<(ApiResource, Feed)
         let matching = descriptions
             .iter()
             .filter_map(|it| fleet_api::apps::Description::view(it).status_of(feed));
+        let all = descriptions.iter().flat_map(|it| {
+            fleet_api::apps::Description::view(it)
+                .status()
+                .manifest_statuses()
+        });
+        let failed_tests = all.filter(|it| it.observed_status()[fleet_api::releases::TEST_OF] == feed.name);
         matching
             .flat_map(|it| items(&it.observed_status()["workloads"]))
+            .chain(failed_tests.map(|it| it.json()))
             .map(Feed::from_value)
             .collect()
     } else {

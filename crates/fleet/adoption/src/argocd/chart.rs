@@ -10,9 +10,9 @@ use super::source::Builder;
 use super::template::flatten;
 use super::{given, parse_yaml};
 use crate::Built;
-use crate::helm_values::{as_map, merge, parse_path, parse_value, set};
 use crate::request::{Output, Rendering, clean};
 use crate::scope::Stop;
+use fleet_api::helm_values::{as_map, merge, parse_path, parse_value, set};
 
 const NULLS: &str = "a chart's values.yaml has null values, which Helm 3 and 4 pass to templates differently; check the dry run's changes";
 

@@ -12,9 +12,9 @@ use super::source::Checkout;
 use super::template::{Syntax, flatten, normalize};
 use super::{API_VERSION, Cluster, SET, given, glob, parse_yaml};
 use crate::fields;
-use crate::helm_values::merge;
 use crate::request::clean;
 use crate::scope::{Scope, Stop};
+use fleet_api::helm_values::merge;
 
 /// The limit on the results of one generator. All of a set may have ten times as many.
 pub(super) const MAX_RESULTS: usize = 50_000;
@@ -194,7 +194,7 @@ impl Generators<'_> {
             let (directory, file) = path.rsplit_once('/').unwrap_or((".", path));
             let document = parse_yaml(&content.unwrap_or_default()).map_err(|it| format!("{path}: {it}"))?;
             for it in document.as_array().cloned().unwrap_or(vec![document]) {
-                let parameters = crate::helm_values::as_map(it)
+                let parameters = fleet_api::helm_values::as_map(it)
                     .ok_or_else(|| format!("{path}: it is not a map or a list of maps"))?;
                 all.push(self.with_path(parameters, directory, Some(file), spec)?);
             }

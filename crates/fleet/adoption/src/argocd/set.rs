@@ -74,7 +74,7 @@ fn application(set: &Value, template: &Value, parameters: &Value) -> Result<Valu
             .check_yaml(written, parameters)
             .and_then(|()| parse_yaml(&syntax.text(written, parameters)?));
         let mut patch = patch
-            .and_then(|it| crate::helm_values::as_map(it).ok_or("it is not a map".to_owned()))
+            .and_then(|it| fleet_api::helm_values::as_map(it).ok_or("it is not a map".to_owned()))
             .map_err(|it| format!("templatePatch: {it}"))?;
         // Go templates often leave `spec:` without any field.
         patch

@@ -19,6 +19,11 @@ pub(super) fn is_tenants(repository: &Value) -> bool {
     meta::annotation(repository, OF_TENANT).is_some()
 }
 
+/// Returns whether an object is only created if it is missing, so that the clusters may have other content.
+pub(super) fn is_placeholder(object: &Value) -> bool {
+    fleet_api::data::has_flux_mark(object, "ssa", "IfNotPresent")
+}
+
 /// An object, with the kind and name by which it is found.
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -40,6 +45,7 @@ pub(super) fn entries<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<Arc<
         };
         match (group(object), meta::kind(object)) {
             (RBAC_GROUP, _) => add(RBAC_GROUP, ""),
+            ("", "ConfigMap" | "Secret") if is_placeholder(object) => {}
             ("", kind @ ("ConfigMap" | "Secret")) => add(kind, meta::name(object)),
             (_, kind) if !is_flux_kind(object) || kind == KUSTOMIZATION => {}
             (_, "ArtifactGenerator") => {

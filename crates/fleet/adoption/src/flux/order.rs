@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleet_api::feed::Feed;
+use fleet_api::releases::Release;
 use fleet_api::roots::{RequiredState, Requirement};
 use machinery::json::items;
 use machinery::meta;
@@ -138,6 +139,23 @@ impl Order<'_> {
                     .flatten()
                     .chain(is_applied.then(|| (ancestor.clone(), RequiredState::Applied))),
             );
+        }
+        for (other, state) in &always {
+            let charts = self
+                .tree
+                .get(other)
+                .into_iter()
+                .flat_map(|it| it.content.parts.iter().skip(1))
+                .flat_map(|it| it.objects.first());
+            let mut awaited = charts.filter(|it| {
+                *state == RequiredState::Available || *state == RequiredState::Object(Feed::from_object(it))
+            });
+            if let Some(held) = awaited.find_map(|it| Release::of(it).filter(|it| it.is_held)) {
+                return Err(format!(
+                    "spec.dependsOn: it waits for HelmRelease {}, which is held",
+                    held.definition.join("/")
+                ));
+            }
         }
         let all = always.union(&at_first).map(|it| Requirement {
             subscription: it.0.clone(),

@@ -9,6 +9,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::envsubst::Variables;
+use super::inventory::is_placeholder;
 use super::kustomization::is_encrypted;
 use crate::scope::{Scope, Stop};
 use crate::{Built, Id};
@@ -36,7 +37,7 @@ impl PostBuild {
             let own = built
                 .objects
                 .iter()
-                .find(|it| meta::kind(it) == kind && Id::of(it) == id);
+                .find(|it| meta::kind(it) == kind && Id::of(it) == id && !is_placeholder(it));
             // The root's directory is first read without keys.
             let object = match (scope.object(kind, &id), own) {
                 (Ok(found), Some(own)) if is_encrypted(&found) => own.clone(),

@@ -2,6 +2,7 @@
 
 mod chart;
 mod options;
+mod patches;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -21,6 +22,27 @@ use super::{HELM_RELEASE, installation, permissions};
 use crate::scope::{Scope, Stop};
 use crate::{Id, Part};
 
+/// Returns what names a definition's release, and a HelmChart with only that.
+fn identify(
+    definition: &Value,
+    is_kept: bool,
+    flags: &FluxFlags,
+    root: &Value,
+) -> Result<(Release, Value), String> {
+    let (mut release, namespace) = Release::named_by(definition);
+    release.service_account = permissions::account(definition, flags).map(|it| it.name);
+    check(definition, &release, namespace)?;
+    let mut chart = json!({
+        "apiVersion": HELM_CHARTS.api_version(), "kind": HELM_CHARTS.kind,
+        "metadata": {"namespace": meta::namespace(root), "name": releases::chart_name(namespace, &release.name)},
+        "spec": {"targetNamespace": namespace},
+    });
+    if is_kept {
+        meta::set_annotation(&mut chart, KEEP, "true");
+    }
+    Ok((release, chart))
+}
+
 /// `is_kept` says that the release stays installed when its definition is removed.
 pub(super) fn translate(
     definition: &Value,
@@ -28,30 +50,56 @@ pub(super) fn translate(
     flags: &FluxFlags,
     scope: &Scope<'_>,
 ) -> Result<Part, Stop> {
-    let ((mut release, namespace), mut part) = (Release::named_by(definition), Part::default());
-    release.service_account = permissions::account(definition, flags).map(|it| it.name);
-    check(definition, &release, namespace)?;
+    let ((mut release, mut chart), mut part) =
+        (identify(definition, is_kept, flags, scope.root)?, Part::default());
     release.depends_on = dependencies(definition, scope).map_err(|it| it.at("spec.dependsOn"))?;
-    let mut chart = json!({
-        "apiVersion": HELM_CHARTS.api_version(), "kind": HELM_CHARTS.kind,
-        "metadata": {"namespace": meta::namespace(scope.root), "name": releases::chart_name(namespace, &release.name)},
-        "spec": {"targetNamespace": namespace},
-    });
     machinery::patch::merge_patch(
         &mut chart["spec"],
         &chart::locate(definition, flags, scope, &mut part, &mut release)?,
     );
-    let warnings = options::add(&definition["spec"], &mut chart, &mut release)?;
-    part.warnings.extend(
-        warnings
-            .iter()
-            .map(|it| format!("{HELM_RELEASE} {}: {it}", Id::of(definition))),
-    );
-    values::add(definition, scope, &mut chart)?;
+    let mut warnings = options::add(&definition["spec"], &mut chart, &mut release)?;
+    warnings.extend(patches::add(&definition["spec"], &mut chart));
+    let warnings = warnings.into_iter().map(str::to_owned).chain(values::add(
+        definition,
+        scope,
+        &mut chart,
+        &mut release,
+    )?);
+    part.warnings
+        .extend(warnings.map(|it| format!("{HELM_RELEASE} {}: {it}", Id::of(definition))));
     meta::set_annotation(&mut chart, releases::ANNOTATION, &json!(release).to_string());
-    if is_kept {
-        meta::set_annotation(&mut chart, KEEP, "true");
-    }
+    part.objects.push(chart.into());
+    Ok(part)
+}
+
+/// Returns the part of a release that its clusters leave as it is. Unless it `is_held`, it is suspended.
+///
+/// # Errors
+/// If the definition does not say which release that is.
+pub(super) fn stopped(
+    definition: &Value,
+    is_kept: bool,
+    flags: &FluxFlags,
+    root: &Value,
+    is_held: bool,
+) -> Result<Part, String> {
+    let ((release, mut chart), mut part) = (identify(definition, is_kept, flags, root)?, Part::default());
+    part.warnings.extend((!is_held).then(|| {
+        format!(
+            "{HELM_RELEASE} {} is suspended in the repository",
+            Id::of(definition)
+        )
+    }));
+    let release = Release {
+        is_held,
+        is_suspended: !is_held,
+        ..release
+    };
+    machinery::patch::merge_patch(
+        &mut chart["spec"],
+        &json!({"repo": "://stopped", "chart": "stopped", "version": "0.0.0"}),
+    );
+    meta::set_annotation(&mut chart, releases::ANNOTATION, &json!(release).to_string());
     part.objects.push(chart.into());
     Ok(part)
 }

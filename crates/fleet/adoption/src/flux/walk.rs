@@ -401,14 +401,19 @@ impl Walk<'_> {
                 .map(|it| Feed::from_object(it));
             releases.insert(Id::of(&definition), (name.clone(), chart));
             self.tree.entry(name).and_modify(|it| {
-                it.holds
-                    .extend(problems.iter().map(|it| about(&position, &definition, it)));
+                let holds = if translated.is_some() {
+                    &mut it.release_holds
+                } else {
+                    &mut it.holds
+                };
+                holds.extend(problems.iter().map(|it| about(&position, &definition, it)));
                 it.content.parts.extend(translated);
             });
         }
         releases
     }
 
+    /// Returns what a definition delivers, and its problems. Without a part, they hold the whole application.
     fn release(&mut self, application: &str, definition: &Object) -> (Option<Arc<Part>>, Vec<String>) {
         if installation::installs_flux(definition, &|kind, id| self.inventory.find(kind, id)) {
             let part = Part {
@@ -422,15 +427,28 @@ impl Walk<'_> {
             self.translator.check(definition),
         );
         let arguments = [self.settings, definition.fingerprint, Fingerprint::of(&is_kept)];
-        let translated = self.with_scope(|it, flags, scope| {
-            it.releases.get(&arguments, scope, || {
-                Ok(release::translate(definition, is_kept, flags, scope)?.finish(&mut it.interner))
-            })
-        });
-        (
-            translated.map_err(|it| problems.push(it.message())).ok(),
-            problems,
-        )
+        let translated = if definition["spec"]["suspend"] == true {
+            None
+        } else {
+            Some(self.with_scope(|it, flags, scope| {
+                it.releases.get(&arguments, scope, || {
+                    Ok(release::translate(definition, is_kept, flags, scope)?.finish(&mut it.interner))
+                })
+            }))
+        };
+        match translated {
+            Some(Ok(part)) if problems.is_empty() => return (Some(part), problems),
+            Some(Err(Stop::Pending)) => return (None, [problems, vec![Stop::Pending.message()]].concat()),
+            Some(Err(stop)) => problems.push(stop.message()),
+            Some(Ok(_)) | None => {}
+        }
+        match release::stopped(definition, is_kept, &self.flags, self.root, !problems.is_empty()) {
+            Ok(part) => (Some(part.finish(&mut self.translator.interner)), problems),
+            Err(problem) => {
+                problems.extend((!problems.contains(&problem)).then_some(problem));
+                (None, problems)
+            }
+        }
     }
 
     /// Flags from below the root's directory would be lost whenever their application fails to build.

@@ -6,7 +6,8 @@ use fleet_api::apps::HelmChart;
 use fleet_api::chart_archive;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
-use fleet_api::{data, kubernetes};
+use fleet_api::helm_values::layers::{self, Layered};
+use fleet_api::{data, kubernetes, releases};
 use fleet_client::Hub;
 use helm::Helm;
 use helm_plan::spec::{self, DesiredRelease};
@@ -47,12 +48,20 @@ impl Renderer<'_> {
                     .objects
                     .iter()
                     .any(|it| it.object == feed && matches!(it.kind, ChangeKind::Moved(_)));
-                if is_moved || new.is_none() && fleet_api::data::is_annotated(chart) {
+                if is_moved
+                    || [&old, &new].into_iter().flatten().any(releases::is_stopped)
+                    || new.is_none() && fleet_api::data::is_annotated(chart)
+                {
                     continue;
                 }
                 if chart.get(super::compare::SECRET_VALUES).is_some() {
                     notes.insert(format!(
                         "The objects of {feed} are shown without its values from Secrets."
+                    ));
+                }
+                if chart["values"].get(layers::KEY).is_some() {
+                    notes.insert(format!(
+                        "The objects of {feed} are shown without its values from the cluster."
                     ));
                 }
                 match (
@@ -84,7 +93,9 @@ impl Renderer<'_> {
         chart: Option<&Value>,
         cluster: &str,
     ) -> Result<Vec<Value>, String> {
-        let Some(chart) = chart else { return Ok(Vec::new()) };
+        let Some(chart) = chart.filter(|it| !releases::is_stopped(it)) else {
+            return Ok(Vec::new());
+        };
         let mut clusters = self.states.iter().flat_map(|it| &it.clusters);
         let version = clusters
             .find(|it| meta::namespace(it) == cluster)
@@ -108,7 +119,7 @@ impl Renderer<'_> {
         // A HelmChart has the name and the other fields of its release.
         let mut release = DesiredRelease::from_release(chart).map_err(|it| it.to_string())?;
         if chart["values"].is_object() {
-            release.values = chart["values"].clone();
+            release.values = Layered::split(&chart["values"])?.public();
         }
         let archive = self.archive(chart, release.source.clone()).await?;
         let objects = self

@@ -60,6 +60,8 @@ pub struct Members {
     pub skipped: Vec<usize>,
     /// See [`Listing::clusters`].
     pub clusters: BTreeSet<String>,
+    /// See [`Listing::cluster_ids`].
+    pub cluster_ids: BTreeSet<String>,
     pub terms: fleet_api::roots::Terms,
 }
 
@@ -430,6 +432,7 @@ impl Application<'_> {
             let mut listing = Listing {
                 error,
                 clusters: members.clusters,
+                cluster_ids: members.cluster_ids,
                 terms: directories.add_terms(members.terms),
                 ..Listing::default()
             };

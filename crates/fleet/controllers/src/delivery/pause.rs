@@ -1,5 +1,7 @@
 //! Follows the pauses of ManagedClusters and Subscriptions; [`distribution::pause`] decides.
 
+use distribution::rollout::sync_windows;
+use fleet_api::base_state::BaseState;
 use std::collections::BTreeMap;
 
 use distribution::pause::{Pauses, plan_expiry};
@@ -31,7 +33,7 @@ impl Delivery {
     }
 
     pub(super) fn sync_windows_patch(&self, description: &Value) -> Option<distribution::Action> {
-        fleet_api::terms::replaces_argocd(description).then_some(())?;
+        sync_windows::applies_to(description).then_some(())?;
         let (subscription, cluster) = (
             self.subscription_of(description)?,
             self.clusters_of(meta::namespace(description)).pop()?,
@@ -40,7 +42,12 @@ impl Delivery {
             meta::namespace(&subscription),
             meta::name(&subscription),
         ));
-        distribution::rollout::sync_windows::patch(description, &rollouts, meta::name(&cluster))
+        let base = self.shared.cache(&apps::BASES).get(
+            Some(meta::namespace(description)),
+            &meta::controller(description)?.name,
+        );
+        let wave = base.and_then(|it| BaseState::of(&it).progress().wave);
+        sync_windows::patch(description, &rollouts, &cluster, wave)
             .filter(|_| self.shared.cache(&fleet_api::rollouts::ROLLOUTS).has_synced())
     }
 

@@ -116,6 +116,9 @@ impl Verifier<'_> {
         };
         let resolved = match cached(old.version()) {
             Some(version) => Ok(version),
+            None if releases::is_stopped(&object) => {
+                Ok(fleet_api::chart_version::from_spec(&object).to_owned())
+            }
             None => self.resolve(&key, &object).await,
         };
         let mut status = match &resolved {

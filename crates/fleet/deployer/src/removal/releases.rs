@@ -92,10 +92,24 @@ impl Removal<'_> {
         let objects = stored.objects();
         let leaving = hub.all(&Interest::Removing).chain(self.ids);
         let leaving: Vec<&ObjectId> = leaving.filter(|it| it.is_release()).collect();
+        let mut others = Vec::new();
         for other in leaving.iter().filter(|it| **it != id) {
             let theirs = self.read_release(other).await?;
-            let theirs = theirs.filter(|it| release::is_managed(&it.secret));
-            if theirs.is_some_and(|it| release::waits_for((id, &objects), (other, &it.objects()), &leaving)) {
+            others.extend(
+                theirs
+                    .filter(|it| release::is_managed(&it.secret))
+                    .map(|it| (*other, it)),
+            );
+        }
+        let needs = |dependent: &StoredRevision, it: &StoredRevision| {
+            markers::depends_on(&dependent.secret, &it.secret)
+        };
+        for (other, theirs) in &others {
+            // One that waits for its dependents is not waited for, so that there is no cycle.
+            let is_needed = || needs(stored, theirs) || others.iter().any(|it| needs(&it.1, theirs));
+            if needs(theirs, stored)
+                || !is_needed() && release::waits_for((id, &objects), (other, &theirs.objects()), &leaving)
+            {
                 return Ok(RemovalResult::Waiting(format!("{other} to be deleted")));
             }
         }

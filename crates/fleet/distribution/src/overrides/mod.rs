@@ -16,7 +16,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
-use fleet_api::apps::{Globalization, HelmChartSpec, OverrideConfigView, OverrideType};
+use fleet_api::apps::{Globalization, HelmChart, HelmChartSpec, OverrideConfigView, OverrideType};
 use fleet_api::releases;
 use fleet_api::resolver;
 
@@ -192,8 +192,10 @@ pub fn chart(
     applied: &mut Applied,
 ) -> Result<(String, Value), OverrideError> {
     let (mut values, mut changes, mut last) = (chart[releases::VALUES].clone(), Value::Null, None);
+    let mut patches = Vec::new();
     for policy in policies(overrides, feed)? {
         apply_scoped(&mut values, policy, overrides)?;
+        patches.extend(scoped::chart_patch(policy, overrides.clusters).map(|it| serde_json::json!(it)));
         for item in items(policy) {
             let Some(value) = parse_value(policy, item)? else {
                 continue;
@@ -259,6 +261,10 @@ pub fn chart(
             }
         }
     }
+    if !patches.is_empty() {
+        let own = HelmChart::view(&chart).spec().options().patches().as_slice();
+        chart["spec"]["patches"] = [own, &patches].concat().into();
+    }
     strip(&mut chart);
     releases::strip_values(&mut chart);
     strip_chart(&mut chart);
@@ -293,7 +299,8 @@ pub(crate) fn apply_scoped(
 /// Returns a message for each field of a HelmChart override that has no effect.
 fn ignored_fields(changes: &Value, chart: &Value) -> Vec<String> {
     const OVERRIDABLE: &str = "repo chartPullSecret plainHTTP version createNamespace timeoutSeconds wait waitForJob replace atomic \
-                        upgradeAtomic skipCRDs replaceCRDs disableHooks force";
+                        upgradeAtomic skipCRDs replaceCRDs disableHooks force prefixedTags integerValues patches test \
+                        installRemediation upgradeRemediation";
     let mut ignored = Vec::new();
     for field in changes.as_object().into_iter().flat_map(|it| it.keys()) {
         if !["apiVersion", "kind", "metadata", "spec"].contains(&field.as_str()) {

@@ -6,15 +6,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use fleet_api::apps::{ChartPatch, PatchTarget};
 use fleet_api::clusters;
 use fleet_api::clusters::ManagedCluster;
-use fleet_api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to};
+use fleet_api::helm_values::layers::{Layer, Layered};
+use fleet_api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to, is_override};
 use fleet_api::resolver;
 use gotemplate::Template;
 use machinery::json::text;
 use machinery::resource::split_api_version;
 use machinery::selector::LabelSelector;
 use machinery::{builtin, meta, patch};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::values_files;
@@ -68,14 +71,23 @@ fn contents(
     let (spec, targets, sources) = (
         Override::view(object).spec(),
         targets(object, feeds)?,
-        values_from::sources(object)?,
+        values_from::all(object)?,
     );
     let mut content =
         json!({"patch": spec.patch(), "values": spec.values(), "template": spec.template() == Some(true)});
     if !sources.is_empty() {
+        let resolve = |(index, it): (usize, &Source<'_>)| {
+            let field = || format!("Override {}: spec.valuesFrom[{index}]", meta::name(object));
+            if it.is_in_cluster {
+                Ok(it.as_layer(field()))
+            } else {
+                it.resolve(lookup(it))
+            }
+        };
         content["valuesFrom"] = sources
             .iter()
-            .map(|it| it.resolve(lookup(it)))
+            .enumerate()
+            .map(resolve)
             .collect::<Result<_, _>>()?;
     }
     if !spec.values_files().is_empty() {
@@ -90,6 +102,9 @@ fn contents(
     let for_target = |feed: &Feed| {
         let mut content = content.clone();
         content["feed"] = feed.to_value();
+        if feed.is_chart() && !spec.patch().is_null() {
+            content["target"] = spec.target().json().clone();
+        }
         content
     };
     Ok(targets.into_iter().map(for_target).collect())
@@ -104,12 +119,17 @@ pub fn validate(object: &Value) -> Result<(), String> {
     LabelSelector::from_value(spec.cluster_selector())
         .map_err(|problem| format!("spec.clusterSelector: {problem}"))?;
     let chart_fields = [
-        ("valuesFrom", !values_from::sources(object)?.is_empty()),
+        ("valuesFrom", !values_from::all(object)?.is_empty()),
         ("valuesFiles", !values_files::paths(spec)?.is_empty()),
         ("version", spec.version().is_some()),
     ];
     if let Some((field, _)) = chart_fields.iter().find(|it| it.1 && !spec.patch().is_null()) {
         return Err(format!("spec.{field}: cannot be combined with spec.patch"));
+    }
+    if spec.chart().is_some() && (spec.patch().is_null() || !spec.target().is_present()) {
+        return Err(
+            "spec.chart: needs spec.patch, and spec.target with one of the chart's objects".to_owned(),
+        );
     }
     match (spec.patch(), spec.values()) {
         (Value::Null, Value::Null) if chart_fields.iter().any(|it| it.1) => {}
@@ -182,6 +202,19 @@ fn generator_name(feed: &Feed) -> Option<&str> {
 fn targets<'a>(object: &Value, feeds: &'a [Feed]) -> Result<Vec<&'a Feed>, String> {
     validate(object)?;
     let spec = Override::view(object).spec();
+    if let Some(name) = spec.chart() {
+        let chart = feeds.iter().find(|it| it.is_chart() && it.name == name);
+        let missing = || {
+            format!(
+                "spec.chart: Subscription {:?} has no HelmChart {name:?}",
+                spec.subscription()
+            )
+        };
+        // With `chartMode: objects`, the chart's objects are feeds.
+        if chart.is_some() || feeds.iter().any(Feed::is_chart) {
+            return Ok(vec![chart.ok_or_else(missing)?]);
+        }
+    }
     let (target, has_values) = (spec.target().json(), spec.patch().is_null());
     let matches = |feed: &Feed, name: &str| {
         let fields = [
@@ -215,7 +248,9 @@ fn targets<'a>(object: &Value, feeds: &'a [Feed]) -> Result<Vec<&'a Feed>, Strin
     {
         Some(feed) if feed.is_chart() == has_values => Ok(vec![feed]),
         Some(feed) if has_values => Err(format!("spec.values: {feed} is not a HelmChart; use spec.patch")),
-        Some(feed) => Err(format!("spec.patch: {feed} takes only spec.values")),
+        Some(feed) => Err(format!(
+            "spec.patch: {feed} takes only spec.values; to patch one of its objects, name that as the target and set spec.chart"
+        )),
         None if has_values && found.is_empty() && !feeds.iter().any(Feed::is_chart) => Err(format!(
             "spec.values: Subscription {:?} has no HelmChart; with chartMode: objects, the Override must be in the Source's directory",
             spec.subscription()
@@ -248,10 +283,23 @@ pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Valu
     let data = clusters.first().map_or(json!({}), |it| template_data(it));
     let content = expand(spec, &|template| template.evaluate_strictly(&data))?;
     if spec.patch().is_null() {
-        let files = spec.values_from().iter().map(|it| it.json()["values"].clone());
-        for values in files.chain([content]).filter(Value::is_object) {
-            merge_values(document, values);
+        for source in spec
+            .values_from()
+            .as_slice()
+            .iter()
+            .chain([&json!({"values": content})])
+        {
+            if let Ok(layer) = Layer::deserialize(&source["layer"]) {
+                let mut all = Layered::split(document)?;
+                all.push(layer);
+                *document = all.join();
+            } else if source["values"].is_object() {
+                merge_values(document, source["values"].clone());
+            }
         }
+        return Ok(());
+    }
+    if spec.target().is_present() {
         return Ok(());
     }
     let patched = if content.is_array() {
@@ -270,6 +318,36 @@ pub(super) fn apply(document: &mut Value, resolved: &Value, clusters: &[Arc<Valu
     }
     *document = patched;
     Ok(())
+}
+
+/// Returns the element of a HelmChart's `patches` for a resolved Override that patches one of its objects.
+pub(super) fn chart_patch(resolved: &Value, clusters: &[Arc<Value>]) -> Option<ChartPatch> {
+    let spec = Override::view(resolved).spec();
+    let target = Some(spec.target()).filter(|it| is_override(resolved) && it.is_present())?;
+    let data = clusters.first().map_or(json!({}), |it| template_data(it));
+    let [group, kind, namespace, name] = [
+        target.group(),
+        Some(target.kind()),
+        target.namespace(),
+        Some(target.name()),
+    ]
+    .map(|it| it.map(regex::escape));
+    Some(ChartPatch {
+        name: Some(format!("Override {}: spec.patch", meta::name(resolved))),
+        target: Some(PatchTarget {
+            group,
+            kind,
+            namespace,
+            name,
+            ..PatchTarget::default()
+        }),
+        patch: Some(
+            expand(spec, &|template| template.evaluate_strictly(&data))
+                .ok()?
+                .to_string(),
+        ),
+        ..ChartPatch::default()
+    })
 }
 
 /// Returns an Override's patch for a cluster if it has templates, and so differs among clusters.

@@ -1,8 +1,9 @@
-//! An Override's `valuesFrom`: values files in Secrets and ConfigMaps on the hub.
+//! An Override's `valuesFrom`: values files in Secrets and ConfigMaps, on the hub or in the member.
 
 use std::sync::Arc;
 
 use codec::yaml::{self, Duplicates};
+use fleet_api::helm_values::layers::Layer;
 use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
 use fleet_api::overrides::Override;
 use fleet_api::secret;
@@ -18,6 +19,7 @@ pub struct Source<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
     key: &'a str,
+    pub(super) is_in_cluster: bool,
 }
 
 /// The result of looking up a source's object.
@@ -30,11 +32,16 @@ pub enum Lookup {
     Skipped,
 }
 
-/// Returns an Override's sources.
+/// Returns an Override's sources on the hub.
 ///
 /// # Errors
 /// A message that starts with the invalid field.
 pub fn sources(object: &Value) -> Result<Vec<Source<'_>>, String> {
+    Ok(all(object)?.into_iter().filter(|it| !it.is_in_cluster).collect())
+}
+
+/// Like [`sources`], with those in the member.
+pub(super) fn all(object: &Value) -> Result<Vec<Source<'_>>, String> {
     let mut sources = Vec::new();
     for (index, it) in Override::view(object).spec().values_from().iter().enumerate() {
         let (secret, config_map) = (it.secret_key_ref(), it.config_map_key_ref());
@@ -59,12 +66,23 @@ pub fn sources(object: &Value) -> Result<Vec<Source<'_>>, String> {
             namespace,
             name,
             key,
+            is_in_cluster: it.in_cluster() == Some(true),
         });
     }
     Ok(sources)
 }
 
 impl Source<'_> {
+    /// Returns the element of a source in the member, which its deployer reads. `field` is where an Override declares it.
+    pub(super) fn as_layer(&self, field: String) -> Value {
+        let (kind, name, key) = (
+            self.resource.kind.to_string(),
+            self.name.to_owned(),
+            self.key.to_owned(),
+        );
+        json!({"layer": Layer { field, kind, name, key, ..Layer::default() }})
+    }
+
     /// Returns the source's element in a resolved Override. Errors never quote the content.
     ///
     /// # Errors
@@ -150,6 +168,7 @@ fn reads_a_values_file_or_fails_without_quoting_it() {
         namespace: "shop",
         name: "db",
         key: "v",
+        is_in_cluster: false,
     };
     let parse = |bytes: &[u8]| source.parse(&json!({"data": {"v": secret::encode(bytes)}}));
     assert_eq!(

@@ -8,8 +8,9 @@ use fleet_api::apps::Description;
 use fleet_api::apps::Manifest;
 use fleet_api::chart_archive;
 use fleet_api::chart_values::SealedValues;
+use fleet_api::clusters::ManagedCluster;
 use fleet_api::payloads::Grant;
-use fleet_api::releases::{SEALED_VALUES, VALUES};
+use fleet_api::releases::{self, SEALED_VALUES, VALUES};
 use fleet_api::run::{Marks, ORDERED};
 use fleet_api::teams::{self, Owner};
 use fleet_api::{annotations, apps, entry, finalizers};
@@ -25,6 +26,7 @@ use crate::feed::Feed;
 use crate::labels as names;
 use crate::overrides::{self, Applied, OverrideError, Overrides, Problem, values_from};
 use crate::revision::version::Version;
+use crate::sync;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RenderError {
@@ -223,6 +225,17 @@ impl Rendered {
                         .archive(feed, &digest, cluster(view))
                         .map_err(RenderError::Attachment)?,
                 );
+            }
+            let is_supported = |it: &Value| {
+                sync::deployer_of(it) == sync::Deployer::Hub
+                    || ManagedCluster::view(it).has_feature(releases::FEATURE)
+            };
+            if let Some(what) =
+                releases::needed_feature(&chart, &values).filter(|_| !cluster(view).is_some_and(is_supported))
+            {
+                return Err(RenderError::Terms(format!(
+                    "{feed}: the cluster's agent does not support {what}; upgrade it"
+                )));
             }
             self.order
                 .add(feed, &Marks::parse(&chart), cluster(view))

@@ -129,7 +129,14 @@ pub fn rendered_from(
     let index = desired
         .iter()
         .position(|it| meta::name(it) == meta::name(release))?;
-    let fields = ["repo", "chart", "version", "chartPullSecret", "overrides"];
+    let fields = [
+        "repo",
+        "chart",
+        "version",
+        "chartPullSecret",
+        "overrides",
+        "patches",
+    ];
     let spec = Description::view(description).spec();
     let mut chart: Value =
         serde_json::from_slice(&fleet_api::secret::decode(spec.chart_raw().at(index))?).ok()?;

@@ -123,9 +123,10 @@ impl Notices {
                 || meta::annotation(description, fleet_api::run::RUN_ID).is_some())
                 && statuses().any(|it| jobs::failure(it).is_some())
                 || !is_outdated(description)
-                    && conditions
-                        .iter()
-                        .any(|it| it["reason"] == fleet_api::run::STEP_FAILED),
+                    && conditions.iter().any(|it| {
+                        it["reason"] == fleet_api::run::STEP_FAILED
+                            || it["reason"] == fleet_api::reasons::TEST_FAILED
+                    }),
             jobs_end: statuses().filter_map(jobs::end).max(),
             unapplied: unapplied(description),
             is_outdated: is_outdated(description),

@@ -85,6 +85,142 @@ pub struct HelmOptions {
     /// Replace objects on upgrade instead of patching them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<bool>,
+    /// Resolve a range among all tags of an OCI repository. Helm ignores those that start with `v`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefixed_tags: Option<bool>,
+    /// Paths of values, as for `helm --set`, that reach the chart as integers. Helm makes every other number a float.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub integer_values: Vec<String>,
+    /// Changes to the objects that the chart renders, in order. Hooks are not changed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub patches: Vec<ChartPatch>,
+    /// Whether and how the chart's tests run after an installation or upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test: Option<ChartTest>,
+    /// What follows a failed installation, in place of `atomic`. By default, it is retried without a limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub install_remediation: Option<Remediation>,
+    /// What follows a failed upgrade, in place of `upgradeAtomic`. By default, it is retried without a limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade_remediation: Option<Remediation>,
+}
+
+/// A change to a chart's objects, as in a kustomization. It has either `patch` or `image`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct ChartPatch {
+    /// Names it in messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The objects to patch. Defaults to the one that a strategic merge patch names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<PatchTarget>,
+    /// A strategic merge patch or a JSON patch, as YAML or JSON.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub patch: Option<String>,
+    /// Replaces an image in all containers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<ImageChange>,
+    /// Only warn if no object matches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub optional: Option<bool>,
+}
+
+/// Selects objects. All fields but the selectors are regular expressions for the whole value.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct PatchTarget {
+    /// API group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// API version, without the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// Kind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// Namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// Name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// A selector over labels, such as `app=web`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label_selector: Option<String>,
+    /// The same over annotations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotation_selector: Option<String>,
+}
+
+/// Replaces parts of an image reference.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct ImageChange {
+    /// The image, without tag or digest.
+    pub name: String,
+    /// Replaces the name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_name: Option<String>,
+    /// Replaces the tag and the digest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_tag: Option<String>,
+    /// Replaces the digest, and the tag unless `newTag` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
+}
+
+/// How a chart's tests run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct ChartTest {
+    /// Run them. A failure makes the release unavailable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enable: Option<bool>,
+    /// Report a failure only as a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignore_failures: Option<bool>,
+    /// Timeout of each test, in seconds. Defaults to the chart's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_seconds: Option<i32>,
+    /// Which tests run. Defaults to all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<TestFilter>,
+}
+
+/// Includes or excludes a test.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct TestFilter {
+    /// Name of the test's object.
+    pub name: String,
+    /// Leave it out. Otherwise, only the included tests run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exclude: Option<bool>,
+}
+
+/// What follows a failed operation or test.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct Remediation {
+    /// How often it is undone and tried again, until something changes. Negative for no limit. Defaults to 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retries: Option<i32>,
+    /// Undo the last failure too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remediate_last_failure: Option<bool>,
+    /// How an upgrade is undone. Defaults to `Rollback`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub strategy: Option<RemediationStrategy>,
+}
+
+/// How a failure is undone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+pub enum RemediationStrategy {
+    /// Roll back to the last revision that worked.
+    Rollback,
+    /// Uninstall the release. Its data stays.
+    Uninstall,
 }
 
 /// Names a Secret with a repository's credentials.
@@ -187,9 +323,24 @@ pub struct HelmReleaseStatus {
     /// The namespace that the release was installed in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// The failed attempts that count for remediation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failures: Option<ReleaseFailures>,
     /// The `metadata.generation` that the status is based on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
+}
+
+/// The failed attempts at one desired state.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct ReleaseFailures {
+    /// A digest of that state.
+    pub state: String,
+    /// Their number.
+    pub count: i32,
+    /// Whether no retry is left.
+    pub exhausted: bool,
 }
 
 impl HelmChartStatusView<'_> {

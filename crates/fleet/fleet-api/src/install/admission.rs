@@ -170,7 +170,7 @@ fn checks() -> [Value; 2] {
 fn values_sources() -> [Value; 2] {
     let rules = [("secretKeyRef", "secrets"), ("configMapKeyRef", "configmaps")].map(|(field, resource)| {
         let expression = format!(
-            "!object.spec.?valuesFrom.orValue([]).exists(s, has(s.{field})) || oldObject != null && object.spec == oldObject.spec \
+            "!object.spec.?valuesFrom.orValue([]).exists(s, has(s.{field}) && !s.?inCluster.orValue(false)) || oldObject != null && object.spec == oldObject.spec \
              || authorizer.group('').resource('{resource}').namespace(request.namespace).check('get').allowed()"
         );
         (expression, format!("spec.valuesFrom: a {field} needs permission to get {resource} in the Override's namespace"))

@@ -386,4 +386,20 @@ pub struct Revision {
     /// What the Source does differently from the tool that the directory was written for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// For an application of a root, the version of the translation that `renderedDigest` comes from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub translation: Option<i32>,
+    /// Set while the clusters have an earlier translation of the same definitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correction: Option<Correction>,
+}
+
+/// A corrected translation that waits for the application's next change, or for a sync.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct Correction {
+    /// The `renderedDigest` of what is applied.
+    pub applied_digest: String,
+    /// What differs.
+    pub message: String,
 }

@@ -37,11 +37,15 @@ impl Published {
     /// Returns whether an application has the same to do as under an earlier decision.
     fn agrees(&self, earlier: &Self, name: &str) -> bool {
         let [new, old] = [self, earlier].map(|all| {
-            let planned = all
-                .applications
-                .planned
-                .get(name)
-                .map(|it| (&it.digest, &it.holds, &it.source, &it.suspended_by));
+            let planned = all.applications.planned.get(name).map(|it| {
+                (
+                    &it.digest,
+                    &it.holds,
+                    &it.release_holds,
+                    &it.source,
+                    &it.suspended_by,
+                )
+            });
             (
                 planned,
                 &all.download.checkout.target,

@@ -96,7 +96,7 @@ async fn request_token(
         .body(body);
     let response = request.send().await.map_err(failed)?;
     let code = response.status();
-    let answer: Value = serde_json::from_slice(&oci::body(response).await?).unwrap_or_default();
+    let answer: Value = serde_json::from_slice(&helm::registry::body(response).await?).unwrap_or_default();
     match answer["token"]
         .as_str()
         .filter(|it| code.is_success() && !it.contains(char::is_control))

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use application::source::Difference;
 use fleet_api::revisions::Commit;
-use fleet_api::sources::{FORCE, Source, Spec};
+use fleet_api::roots::TRANSLATION;
+use fleet_api::sources::{Correction, FETCH, FORCE, Source, Spec};
 use machinery::meta;
 use serde_json::Value;
 
@@ -59,6 +60,8 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) build: Option<BuildSummary>,
     /// [`Fact::Build`]. The build cache does not hold the objects.
     pub(crate) has_objects: bool,
+    /// [`Fact::Build`], if it [is corrected](Self::is_corrected): what differs.
+    pub(crate) corrections: String,
     /// [`Fact::Difference`].
     pub(crate) difference: Option<Difference>,
 }
@@ -218,16 +221,15 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
         rendered_digest: build.digest.clone(),
         warnings: build.warnings.clone(),
         remotes: build.remotes.clone(),
+        translation: view.root().map(|_| TRANSLATION),
+        correction: None,
         // An apply replaces `applied_at` and `content_digest`.
         ..snapshot.applied.clone().unwrap_or_default()
     };
     if view.is_root() {
         return Decision::Expand(revision).into();
     }
-    if applied.is_some_and(|it| {
-        it.settings_digest == revision.settings_digest && it.rendered_digest == build.digest
-    }) && let Some(step) = snapshot.if_complete(Decision::Advance(revision.clone()))
-    {
+    if let Some(step) = applied.and_then(|it| snapshot.without_apply(it, &revision)) {
         return step;
     }
     if !is_forced && let Some(decision) = siblings::await_dependency(snapshot) {
@@ -268,8 +270,56 @@ impl<'a> Snapshot<'a> {
             is_fast_forward: None,
             build: None,
             has_objects: false,
+            corrections: String::new(),
             difference: None,
         }
+    }
+
+    /// Returns whether the applied commit has another build, only because this release translates it differently.
+    pub(crate) fn is_corrected(&self) -> bool {
+        self.applied
+            .as_ref()
+            .zip(self.build.as_ref())
+            .is_some_and(|(applied, build)| {
+                Source::view(self.source).root().is_some()
+                    && applied.translation < Some(TRANSLATION)
+                    && applied.id == self.target.id
+                    && applied.rendered_digest != build.digest
+            })
+    }
+
+    /// Returns the step for a commit that needs no apply. A corrected translation waits for a change or a requested sync.
+    fn without_apply(&self, applied: &AppliedCommit, next: &AppliedCommit) -> Option<Step> {
+        let is_requested =
+            meta::annotation(self.source, FETCH) != Source::view(self.source).status().last_handled_fetch();
+        let correction = if applied.settings_digest != next.settings_digest {
+            return None;
+        } else if applied.rendered_digest == next.rendered_digest {
+            applied.correction.clone()
+        } else if !self.is_corrected() {
+            return None;
+        } else if !self.has_objects {
+            return Some(Step::Gather(Fact::Build));
+        } else {
+            let (name, fields) = (meta::name(self.source), &self.corrections);
+            Some(Correction {
+                applied_digest: applied
+                    .correction
+                    .as_ref()
+                    .map_or(&applied.rendered_digest, |it| &it.applied_digest)
+                    .clone(),
+                message: format!(
+                    "a corrected translation waits for the next change, or for `tombolo source sync {name}`; it changes {fields}"
+                ),
+            })
+        };
+        if correction.is_some() && is_requested {
+            return None;
+        }
+        self.if_complete(Decision::Advance(AppliedCommit {
+            correction,
+            ..next.clone()
+        }))
     }
 
     /// Takes a decision that writes no objects, unless the hub lacks some. A missing variant does not count while applying

@@ -317,7 +317,7 @@ fn to_patch(status: &SourceStatus) -> Value {
     let mut patch = json!({
         "lastHandledFetch": null, "lastHandledForce": null, "problems": null, "attemptedRevision": null,
         "pending": status.pending.as_ref().map(|_| json!({"object": null})),
-        "revision": status.revision.as_ref().map(|_| json!({"warnings": [], "remotes": null})),
+        "revision": status.revision.as_ref().map(|_| json!({"warnings": [], "remotes": null, "correction": null})),
     });
     machinery::patch::merge_patch(&mut patch, &json!(status));
     json!({"status": patch})

@@ -10,8 +10,9 @@ use machinery::json::text;
 use super::{Pass, Stop};
 use crate::backend::Remote;
 use crate::controller::roots::Published;
-use crate::plan::Snapshot;
 use crate::plan::status::Reason;
+use crate::plan::{self, Snapshot};
+use crate::roots::releases;
 
 impl Pass<'_> {
     /// Applies what the root has built for this Source.
@@ -34,7 +35,7 @@ impl Pass<'_> {
             ));
         } else if !planned.holds.is_empty() {
             return Err(Stop::Blocked(
-                Reason::Held.with(planned.holds.join("\nerror: ")).at(target),
+                Reason::Held.with(planned.problems().join("\nerror: ")).at(target),
             ));
         }
         let spec = Spec::parse(&published.root).map_err(|it| Reason::InvalidSpec.with(it))?;
@@ -51,7 +52,15 @@ impl Pass<'_> {
             },
             requested,
         )
-        .await
+        .await?;
+        if planned.release_holds.is_empty() {
+            return Ok(());
+        }
+        Err(Stop::Blocked(
+            Reason::Held
+                .with(planned.release_holds.join("\nerror: "))
+                .at(target),
+        ))
     }
 
     fn await_root(&self, key: &ObjectKey) -> Stop {
@@ -78,13 +87,23 @@ impl Pass<'_> {
         }
     }
 
-    pub(super) async fn build_from_root(&mut self, published: &Published) -> Result<(), Stop> {
-        let stored = self.application()?.directories().await?;
+    pub(super) async fn build_from_root(
+        &mut self,
+        published: &Published,
+        snapshot: &mut Snapshot<'_>,
+    ) -> Result<(), Stop> {
+        let mut stored = self.application()?.directories().await?;
+        if plan::is_forced(self.source) {
+            stored.archives.clear();
+        }
         let (all, name) = (&published.applications, &self.key.name);
         let (build, known) = (
             self.build.insert(all.build(name, &stored)),
             all.summary(name).warnings.len(),
         );
+        if snapshot.is_corrected() {
+            snapshot.corrections = releases::corrections(&build.directory, &stored);
+        }
         // A failed attempt may already have changed what is stored.
         if self.state.failure.is_none() || build.directory.warnings.len() > known {
             self.state.orphan_warnings = build.directory.warnings[known..].to_vec();

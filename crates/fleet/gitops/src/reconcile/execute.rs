@@ -35,7 +35,9 @@ impl Pass<'_> {
             Decision::ApplyToHub(revision) => self.apply_to_hub(revision).await?,
             Decision::Advance(revision) => revision,
         };
-        revision.warnings = status::warnings(&[&revision.warnings[..], &self.state.orphan_warnings].concat());
+        let correction = Vec::from_iter(revision.correction.iter().map(|it| it.message.clone()));
+        revision.warnings =
+            status::warnings(&[&correction[..], &revision.warnings, &self.state.orphan_warnings].concat());
         self.state.applied = Some(revision);
         Ok(())
     }

@@ -142,7 +142,11 @@ impl<'a> Pass<'a> {
             .take_if(|_| !matches!(fact, Fact::Commit | Fact::Signature | Fact::Ancestry));
         match fact {
             Fact::Content => {
-                let applied = snapshot.applied.as_ref().map_or("", |it| &it.rendered_digest);
+                let applied = snapshot.applied.as_ref().map_or("", |it| {
+                    it.correction
+                        .as_ref()
+                        .map_or(&it.rendered_digest, |it| &it.applied_digest)
+                });
                 snapshot.content = Some(self.configure_and_read(applied).await?);
             }
             Fact::Commit => {
@@ -224,7 +228,7 @@ impl<'a> Pass<'a> {
     async fn gather_build(&mut self, snapshot: &mut Snapshot<'_>) -> Result<(), Stop> {
         if let Some(published) = self.published.clone() {
             snapshot.has_objects = true;
-            return self.build_from_root(&published).await;
+            return self.build_from_root(&published, snapshot).await;
         }
         let (attempt, reconciler, source) = (self.attempt(), self.reconciler, self.source);
         let checkout = &self.download().checkout;

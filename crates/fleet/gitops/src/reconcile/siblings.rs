@@ -203,8 +203,9 @@ impl Scan<'_> {
                     .is_some_and(|it| *it != self.checkout.target.id)
             });
             let progress = reconciler.outdated(planned).map(|it| it.progress);
-            let is_stuck =
-                progress.is_some_and(|it| is_held || matches!(it, Progress::Failed | Progress::Suspended));
+            let is_stuck = progress
+                .is_some_and(|it| is_held || matches!(it, Progress::Failed | Progress::Suspended))
+                || !planned.release_holds.is_empty();
             if is_stuck && all.is_final(name) {
                 if ids
                     .as_ref()

@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use super::request::{Fetched, Resource};
 use super::{Address, Input, Registry, Remotes, UNAUTHORIZED, file_of};
-use crate::fetch::oci;
 
 const CHART_LAYERS: [&str; 2] = [
     "application/vnd.cncf.helm.chart.content.v1.tar+gzip",
@@ -152,19 +151,22 @@ impl Remotes {
             let (mut tags, mut next, mut pages) = (
                 std::collections::BTreeSet::new(),
                 Some(format!("{api}/tags/list")),
-                0..oci::MAX_PAGES,
+                0..helm::registry::MAX_PAGES,
             );
             while let Some(url) = next {
-                pages
-                    .next()
-                    .ok_or_else(|| format!("the list of tags has more than {} pages", oci::MAX_PAGES))?;
+                pages.next().ok_or_else(|| {
+                    format!(
+                        "the list of tags has more than {} pages",
+                        helm::registry::MAX_PAGES
+                    )
+                })?;
                 let Fetched::Tags(page) = get(&Resource::Tags, url)? else {
                     return Err(UNAUTHORIZED.to_owned());
                 };
                 tags.extend(page.tags.iter().cloned());
                 next = page.next.as_ref().map(Url::to_string);
             }
-            oci::highest_tag(version, &tags)?.clone_into(&mut tag);
+            helm::registry::highest_tag(version, &tags)?.clone_into(&mut tag);
         }
         let manifest: OciImageManifest =
             serde_json::from_value(json_of(get(&Resource::File, format!("{api}/manifests/{tag}"))?)?)

@@ -52,7 +52,7 @@ pub(super) enum Fetched {
     Commit(String, Arc<Tree>),
     File(Digest, Arc<[u8]>),
     Index(Arc<Index>),
-    Tags(Arc<oci::TagPage>),
+    Tags(Arc<helm::registry::TagPage>),
     Redirect(String),
     /// The `WWW-Authenticate` header of a refusal.
     Challenge(String),
@@ -154,10 +154,12 @@ impl Request {
         } else if status != StatusCode::OK {
             return Err(format!("the server responded with {status}"));
         } else if self.resource == Resource::Tags {
-            return Ok(Fetched::Tags(oci::TagPage::read(response).await?.into()));
+            return Ok(Fetched::Tags(
+                helm::registry::TagPage::read(response).await?.into(),
+            ));
         }
         let (bytes, is_index) = (
-            oci::body_within(response, MAX_BYTES).await?,
+            helm::registry::body_within(response, MAX_BYTES).await?,
             self.resource == Resource::Index,
         );
         tool::blocking(move || {

@@ -68,7 +68,7 @@ impl StatusRequest {
         let mut response = Response::new(Vec::new());
         (*response.status_mut(), *response.headers_mut()) = (received.status(), received.headers().clone());
         // The status code decides, and the body only explains it.
-        *response.body_mut() = oci::body_within(received, MAX_RESPONSE_BYTES)
+        *response.body_mut() = helm::registry::body_within(received, MAX_RESPONSE_BYTES)
             .await
             .unwrap_or_default();
         Ok(response)

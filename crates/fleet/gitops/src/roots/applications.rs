@@ -45,6 +45,8 @@ pub struct Planned {
     pub digest: Digest,
     /// Why it keeps what it runs in all its clusters.
     pub holds: Vec<String>,
+    /// Why single releases do, while the rest is delivered.
+    pub release_holds: Vec<String>,
     /// Set if it is suspended in all directories that have it.
     pub suspended_by: Option<String>,
     /// The directories of its clusters.
@@ -56,6 +58,11 @@ pub struct Planned {
 }
 
 impl Planned {
+    /// Returns the holds of the application and of its releases.
+    pub fn problems(&self) -> Vec<String> {
+        [&self.holds[..], &self.release_holds].concat()
+    }
+
     /// Returns whether its Source has the planned path and clusters.
     pub(crate) fn is_written(&self, live: &Value) -> bool {
         let [planned, live] = [&self.source, live].map(|it| Source::view(it).spec());
@@ -101,7 +108,7 @@ impl Applications {
             let directory = path
                 .as_ref()
                 .map_err(String::clone)
-                .and_then(|it| it.expand(cluster));
+                .and_then(|it| Ok(expansion.variant(it.expand(cluster)?, cluster)));
             by_directory.entry(directory).or_default().push(cluster);
         }
         let (mut names, mut problems) = (BTreeSet::from_iter(live.keys()), Vec::new());
@@ -240,6 +247,8 @@ impl Applications {
                             &it.content.terms.namespaced_kinds,
                             &it.gate,
                         ))
+                    } else if let Some(clusters) = self.expansion.clusters.get(directory) {
+                        Fingerprint::of(&(it.content.fingerprint, clusters))
                     } else {
                         it.content.fingerprint
                     })
@@ -320,7 +329,11 @@ impl Applications {
         let definition = record::update(meta::name(&self.root), stored, &own, is_settled, &self.expansion);
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
         let mut holds = unknown;
-        active.iter().for_each(|it| add_new(&mut holds, &it.holds));
+        let mut release_holds = Vec::new();
+        for application in &active {
+            add_new(&mut holds, &application.holds);
+            add_new(&mut release_holds, &application.release_holds);
+        }
         let requirements = active
             .iter()
             .flat_map(|it| &it.content.terms.requires)
@@ -350,6 +363,7 @@ impl Applications {
             digest: self.digest(name, &definition.ancestors),
             definition,
             holds,
+            release_holds,
             suspended_by: defined
                 .first()
                 .filter(|_| active.is_empty())

@@ -9,6 +9,8 @@ use adoption::flux;
 use adoption::{Application, Built, Fingerprint, Id, Inputs, Interner, Object, Request, Tree};
 use clock::MutexExt as _;
 use distribution::cluster_path::ClusterPath;
+use distribution::variants;
+use fleet_api::clusters::ManagedCluster;
 use fleet_api::sources::{Source, SourceFormat};
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::Value;
@@ -28,6 +30,8 @@ const CONCURRENT_BUILDS: usize = 4;
 pub struct Expansion {
     /// All that the root's path can name, so that a cluster that joins changes no application. For Argo CD, each cluster's name.
     pub directories: BTreeMap<String, Result<Tree, String>>,
+    /// For those of `directories` that are built with some clusters' own copies, the IDs of these clusters.
+    pub(super) clusters: BTreeMap<String, BTreeSet<String>>,
     /// For Argo CD: each cluster's instance by its name, or the central one with an empty name. Their trees are in `directories`.
     pub instances: BTreeMap<String, Translation>,
     /// The directories that wait for a download, and whose holds are not final.
@@ -40,6 +44,20 @@ pub struct Expansion {
 }
 
 impl Expansion {
+    /// Returns the key in [`Self::directories`] of a ManagedCluster whose path names this directory.
+    pub fn variant(&self, directory: String, cluster: &Value) -> String {
+        let (prefix, id) = (
+            variants::of_copies(&directory, ""),
+            ManagedCluster::view(cluster).spec().cluster_id(),
+        );
+        let mut own = self
+            .clusters
+            .range(prefix.clone()..)
+            .take_while(|it| it.0.starts_with(&prefix));
+        own.find(|it| it.1.contains(id))
+            .map_or(directory, |it| it.0.clone())
+    }
+
     /// Returns the Argo CD that delivers to a cluster.
     pub(super) fn instance(&self, cluster: &str) -> Option<&Translation> {
         self.instances.get(cluster).or(self.instances.get(""))
@@ -101,6 +119,8 @@ pub(crate) struct Expander {
 
 struct Directory<'a> {
     name: &'a str,
+    /// The ID of a cluster whose own copies it is built with.
+    cluster: Option<&'a str>,
     results: &'a Results,
     copies: &'a Copies,
     lacking: RefCell<Requests>,
@@ -121,7 +141,7 @@ impl Inputs for Directory<'_> {
     }
 
     fn copy(&self, kind: &str, id: &Id) -> Option<Object> {
-        self.copies.get(kind, id, self.name)
+        self.copies.get(kind, id, self.name, self.cluster)
     }
 }
 
@@ -169,13 +189,24 @@ impl Expander {
             directories(root, &repo)?
         };
         let (mut all, mut pending) = (Expansion::default(), BTreeSet::new());
+        all.clusters = names
+            .iter()
+            .filter(|_| !is_argocd)
+            .flat_map(|it| copies.variants(it))
+            .collect();
+        names.extend(all.clusters.keys().cloned());
         let (mut requested, mut downloads) = (BTreeSet::new(), Vec::new());
         while !names.is_empty() {
             let mut requests = Requests::new();
             for name in std::mem::take(&mut names) {
                 let mut lacking = {
+                    let (directory, cluster) = (
+                        variants::without_copies(&name),
+                        all.clusters.get(&name).and_then(BTreeSet::first).cloned(),
+                    );
                     let inputs = Directory {
-                        name: &name,
+                        name: directory,
+                        cluster: cluster.as_deref(),
                         results: &self.results,
                         copies,
                         lacking: RefCell::default(),
@@ -186,8 +217,10 @@ impl Expander {
                             .and_then(|it| self.argocd.translate(root, reference, it, &inputs));
                         all.add_instance(&name, instance.ok(), result);
                     } else {
-                        all.directories
-                            .insert(name.clone(), self.flux.translate(root, reference, &name, &inputs));
+                        all.directories.insert(
+                            name.clone(),
+                            self.flux.translate(root, reference, directory, &inputs),
+                        );
                     }
                     inputs.lacking.take()
                 };

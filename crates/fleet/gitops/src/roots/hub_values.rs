@@ -1,22 +1,41 @@
 //! The Secrets and ConfigMaps on the hub that a root's definitions may name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use adoption::{Fingerprint, Id, Object};
+use distribution::variants;
+use fleet_api::entry::Digest;
 use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
-use fleet_api::roots::{FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
+use fleet_api::roots::{FOR_CLUSTERS, FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
 use k8s_client::{Client, ListOptions};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
 
-/// By kind, name in the clusters, and directory.
+/// The copy of an object for some of a root's clusters.
+struct Copy {
+    directory: Option<String>,
+    /// The IDs of the only clusters that it is for, if any.
+    clusters: BTreeSet<String>,
+    /// It has its namespace and name on the hub.
+    object: Object,
+}
+
+impl Copy {
+    fn is_for(&self, directory: &str) -> bool {
+        self.directory.as_ref().is_none_or(|it| it == directory)
+    }
+}
+
+/// By kind and name in the clusters.
 #[derive(Default)]
-pub(crate) struct Copies(BTreeMap<(String, Id, Option<String>), Object>);
+pub struct Copies(BTreeMap<(String, Id), Vec<Copy>>);
 
 impl Copies {
-    pub(crate) async fn read(client: &Client, root: &Value) -> Result<Self, String> {
-        let (namespace, mut all) = (meta::namespace(root), BTreeMap::new());
+    /// # Errors
+    /// If the hub cannot be read, or two copies are for the same clusters.
+    pub async fn read(client: &Client, root: &Value) -> Result<Self, String> {
+        let (namespace, mut all) = (meta::namespace(root), BTreeMap::<_, Vec<Copy>>::new());
         let options = ListOptions::labels(format!("{ROOT}={},{FOR_NAMESPACE}", meta::name(root)));
         for resource in [SECRETS, CONFIG_MAPS] {
             let (kind, listed) = (
@@ -36,27 +55,74 @@ impl Copies {
                     "type": it["type"], "data": it["data"],
                 });
                 let directory = meta::annotation(&it, FOR_DIRECTORY).map(str::to_owned);
-                if let Some(other) = all.insert((kind.clone(), id.clone(), directory), Object::from(copy)) {
+                let clusters = meta::annotation(&it, FOR_CLUSTERS)
+                    .into_iter()
+                    .flat_map(|it| it.split(','));
+                let (clusters, known) = (
+                    BTreeSet::from_iter(clusters.map(str::to_owned)),
+                    all.entry((kind.clone(), id.clone())).or_default(),
+                );
+                let overlaps = |it: &&Copy| {
+                    it.directory == directory
+                        && (it.clusters == clusters || !it.clusters.is_disjoint(&clusters))
+                };
+                if let Some(Copy { object: other, .. }) = known.iter().find(overlaps) {
                     return Err(format!(
                         "the {kind}s {} and {} in {namespace} both stand for {id}",
-                        meta::name(&other),
+                        meta::name(other),
                         meta::name(&it)
                     ));
                 }
+                known.push(Copy {
+                    directory,
+                    clusters,
+                    object: copy.into(),
+                });
             }
         }
         Ok(Self(all))
     }
 
-    /// The result has its namespace and name on the hub.
-    pub(super) fn get(&self, kind: &str, id: &Id, directory: &str) -> Option<Object> {
-        [Some(directory.to_owned()), None]
-            .into_iter()
-            .find_map(|it| self.0.get(&(kind.to_owned(), id.clone(), it)))
-            .cloned()
+    /// Returns the kind and name of each object that has a copy.
+    pub fn objects(&self) -> impl Iterator<Item = &(String, Id)> {
+        self.0.keys()
+    }
+
+    /// Returns the most specific copy for a directory, and for the cluster with this ID. It has its namespace and name on the hub.
+    pub fn get(&self, kind: &str, id: &Id, directory: &str, cluster: Option<&str>) -> Option<Object> {
+        let all = self.0.get(&(kind.to_owned(), id.clone()))?.iter();
+        let own = all.filter(|it| {
+            it.is_for(directory)
+                && (it.clusters.is_empty() || cluster.is_some_and(|id| it.clusters.contains(id)))
+        });
+        own.max_by_key(|it| (!it.clusters.is_empty(), it.directory.is_some()))
+            .map(|it| it.object.clone())
+    }
+
+    /// Groups the clusters that have copies of their own in a directory, so that those with equal ones share a build. Returns the
+    /// IDs by the names of their variants.
+    pub(super) fn variants(&self, directory: &str) -> BTreeMap<String, BTreeSet<String>> {
+        let mut copies = BTreeMap::<&String, Vec<&str>>::new();
+        for copy in self.0.values().flatten().filter(|it| it.is_for(directory)) {
+            copy.clusters
+                .iter()
+                .for_each(|it| copies.entry(it).or_default().push(meta::name(&copy.object)));
+        }
+        let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+        for (cluster, names) in copies {
+            let id = format!("{:.8}", Digest::from_bytes(names.join(" ").as_bytes()).hex());
+            all.entry(variants::of_copies(directory, &id))
+                .or_default()
+                .insert(cluster.clone());
+        }
+        all
     }
 
     pub(crate) fn fingerprint(&self) -> Fingerprint {
-        Fingerprint::of(&Vec::from_iter(&self.0))
+        let all = self.0.iter().flat_map(|(key, all)| {
+            all.iter()
+                .map(move |it| (key, &it.directory, &it.clusters, &it.object))
+        });
+        Fingerprint::of(&Vec::from_iter(all))
     }
 }

@@ -9,6 +9,7 @@ mod expand;
 mod hub_values;
 mod instances;
 mod record;
+pub(crate) mod releases;
 mod selector;
 #[cfg(test)]
 mod tests;
@@ -17,4 +18,4 @@ mod variants;
 pub use self::applications::{Applications, Live, Planned};
 pub(crate) use self::expand::Expander;
 pub use self::expand::Expansion;
-pub(crate) use self::hub_values::Copies;
+pub use self::hub_values::Copies;

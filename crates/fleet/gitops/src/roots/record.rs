@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use adoption::{Application, Id};
+use distribution::variants::without_copies;
 use fleet_api::feed::Feed;
 use fleet_api::sources::Definition;
 
@@ -11,7 +12,7 @@ use super::Expansion;
 /// Returns the entries of a list in a [`Definition`] that apply to a directory.
 pub(super) fn entries<'a>(list: &'a [String], directory: &'a str) -> impl Iterator<Item = &'a str> {
     list.iter().filter_map(move |entry| match entry.split_once(':') {
-        Some((name, only)) => (only == directory).then_some(name),
+        Some((name, only)) => (without_copies(only) == without_copies(directory)).then_some(name),
         None => Some(entry.as_str()),
     })
 }
@@ -82,9 +83,10 @@ pub(super) fn update(
     };
     let (mut ancestors, mut orphaned_by, mut kept) = (Vec::new(), Scopes::new(), Scopes::new());
     // Otherwise the marks reach the clusters.
-    let is_held = directories
-        .iter()
-        .any(|it| it.1.is_some_and(|it| !it.holds.is_empty()));
+    let is_held = directories.iter().filter_map(|it| it.1).any(|it| {
+        let mut charts = it.content.parts.iter().skip(1).flat_map(|it| it.objects.first());
+        !it.holds.is_empty() || charts.any(|it| fleet_api::releases::is_stopped(it))
+    });
     for &(directory, defined) in directories {
         let earlier = Some(&stored).filter(|_| defined.is_none_or(|it| !it.is_read));
         ancestors.extend(

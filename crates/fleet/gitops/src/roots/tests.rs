@@ -461,10 +461,10 @@ async fn tenants_result(platform: &str, tenant: &str) -> String {
             ),
         ])
         .await;
-    let holds = String::from_iter(all.planned.values().flat_map(|it| it.holds.clone()));
+    let holds = String::from_iter(all.planned.values().flat_map(|it| it.problems()));
     let releases = all.parts("r.shop.team").into_iter().flat_map(|it| &it.objects);
     let uses_helper = releases
-        .filter(|it| fleet_api::releases::is_translated(it))
+        .filter(|it| fleet_api::releases::is_translated(it) && !fleet_api::releases::is_stopped(it))
         .map(|it| fleet_api::releases::may_use_helper(it));
     holds + &String::from_iter(uses_helper.map(|it| format!("helper={it}")))
 }

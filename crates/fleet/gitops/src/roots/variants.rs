@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::Expansion;
 use super::applications::{Applications, Presence, add_new};
 use super::record::{self, entries, resolve};
+use super::releases;
 use crate::Build;
 use crate::fetch::commits::literal_path;
 use crate::fetch::tree::Tree;
@@ -89,7 +90,7 @@ impl Applications {
         let planned = &self.planned[name];
         let stopped = self
             .variants(name)
-            .filter(|_| !planned.holds.is_empty() || planned.suspended_by.is_some());
+            .filter(|_| !planned.problems().is_empty() || planned.suspended_by.is_some());
         let inputs = Vec::from_iter(stopped.map(|(_, it)| {
             let path = it.path().filter(|_| !it.is_built()).map(literal_path);
             let files = Vec::from_iter(
@@ -160,10 +161,16 @@ impl Applications {
         for directory in self.expansion.directories.keys() {
             let mut members = Members {
                 objects: Vec::from_iter(rollout.as_ref().map(|it| objects.add(it))),
+                cluster_ids: self
+                    .expansion
+                    .clusters
+                    .get(directory)
+                    .cloned()
+                    .unwrap_or_default(),
                 ..Members::default()
             };
-            let mut is_kept = false;
-            let problem = match self.presence(directory, name, &planned.definition.ancestors) {
+            let (mut is_kept, mut hold) = (false, None);
+            let mut problem = match self.presence(directory, name, &planned.definition.ancestors) {
                 Presence::Unknown(reason) => Some(reason),
                 Presence::Defined(it) if it.suspended_by.is_some() => {
                     it.suspended_by.as_ref().map(|it| format!("{it} is suspended"))
@@ -171,9 +178,12 @@ impl Applications {
                 Presence::Defined(it) if !it.holds.is_empty() => it.holds.first().cloned(),
                 Presence::Defined(application) => {
                     for part in &application.content.parts {
-                        members
-                            .objects
-                            .extend(part.objects.iter().map(|it| objects.add(it)));
+                        for object in &part.objects {
+                            let released = releases::released(object, stored, directory, &mut all);
+                            members
+                                .objects
+                                .push(objects.add(released.as_ref().unwrap_or(object)));
+                        }
                         members
                             .skipped
                             .extend(part.skipped.iter().map(|it| skipped.add(it)));
@@ -181,7 +191,7 @@ impl Applications {
                             .extend(part.built.iter().flat_map(|it| it.archives.clone()));
                     }
                     members.terms = application.content.terms.clone();
-                    is_kept = members.terms.keeps;
+                    (is_kept, hold) = (members.terms.keeps, application.release_holds.first());
                     None
                 }
                 Presence::Absent => {
@@ -221,6 +231,14 @@ impl Applications {
                     .filter(|_| problem.is_none())
                     .cloned(),
             );
+            if let Some(hold) = hold {
+                let own = members
+                    .objects
+                    .iter()
+                    .map(|it| &objects.objects[*it])
+                    .chain(members.skipped.iter().map(|it| &skipped.objects[*it]));
+                problem = releases::check_drops(hold, own, stored, directory).err();
+            }
             results.insert(directory.clone(), problem.map_or(Ok(members), Err));
         }
         (all.objects, all.skipped, all.per_cluster) = (objects.objects, skipped.objects, Some(results));

@@ -9,12 +9,16 @@ mod hooks;
 mod identity;
 mod import;
 mod leftovers;
+mod operation;
 mod pause;
 mod pull;
+mod remediation;
 mod remove;
 mod siblings;
 mod skipped;
+mod stopped;
 mod takeover;
+mod testing;
 mod values;
 
 use std::sync::{Arc, Mutex};
@@ -23,10 +27,12 @@ use std::time::Duration;
 use clock::{Backoff, MutexExt as _};
 use distribution::mask::Redactor;
 use fleet_api::apps::HelmRelease;
+use fleet_api::feed::Feed;
 use fleet_api::releases::Release;
 use fleet_api::{annotations, apps, kubernetes, reasons};
 use futures::future::BoxFuture;
 use helm_plan::command::Operation;
+use helm_plan::patches::Patches;
 use helm_plan::plan::{self, Step};
 use helm_plan::spec::{DesiredRelease, SpecError, Target};
 use helm_plan::status::{self, Failure, State};
@@ -39,13 +45,9 @@ use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use self::guard::Run;
 use super::report::read_workload;
 use super::{Controller, Mode, Record, Retry, generation, retry_key};
-use crate::admission::Admission;
 use crate::error::Error;
-use crate::gateway::Edits;
-use crate::program::Job;
 use crate::pull::Chart;
 
 /// The polling interval for a release that another process has locked.
@@ -128,7 +130,12 @@ impl Controller<'_> {
             let Some(release) = self.releases.get(Some(&self.config.namespace), &name) else {
                 self.records().remove(&name);
                 self.rendered.locked().remove(&name);
-                self.watches.retain(&self.records());
+                self.sources
+                    .record(&name, Default::default(), &self.config.member);
+                let records = self.records();
+                let workloads = || records.values().flat_map(|it| &it.workloads);
+                self.watches
+                    .retain(|kind| workloads().any(|it| it.0.resource.kind == *kind));
                 return Outcome::Done;
             };
             if self.mode == Mode::Uninstall && !meta::is_deleting(&release) {
@@ -136,7 +143,9 @@ impl Controller<'_> {
             }
             let retry = self.records().get(&name).and_then(|it| it.retry.clone());
             let pauses = self.pauses_of(&release);
-            let retry = retry.filter(|it| pauses.is_none() && it.retry_key == retry_key(&release));
+            let retry = retry.filter(|it| {
+                pauses.is_none() && it.retry_key == retry_key(&release) && !self.sources.has_newer(&name)
+            });
             if let Some(retry) = retry
                 .as_ref()
                 .filter(|it| it.due > Instant::now() && !meta::is_deleting(&release))
@@ -156,6 +165,10 @@ impl Controller<'_> {
                         .is_some_and(|it| it != meta::generation(&release)),
                 retry,
                 has_run: false,
+                has_revision: false,
+                failed_test: None,
+                declared_inputs: None,
+                public_values: None,
                 origin: markers::CREATED.to_owned(),
                 skipped: Vec::new(),
                 redactor: Redactor::default(),
@@ -192,6 +205,13 @@ struct Pass<'a> {
     is_edited: bool,
     /// Whether Helm was run on the release.
     has_run: bool,
+    /// Whether its last run has made a revision.
+    has_revision: bool,
+    failed_test: Option<Feed>,
+    /// If some values are in the member, the inputs without those.
+    declared_inputs: Option<String>,
+    /// The values that messages may quote, unless all may.
+    public_values: Option<Value>,
     /// The origin of the desired release: created or adopted.
     origin: String,
     /// What the run of this pass did not do; see [`helm_plan::skipped`].
@@ -240,19 +260,28 @@ impl Pass<'_> {
             self.set_state(State::Waiting(reason));
             return Ok(Outcome::After(LOCK_POLL));
         }
+        if let Some(release) = Release::of(&self.release).filter(Release::is_stopped) {
+            return Box::pin(self.leave_alone(&release)).await;
+        }
+        let mut desired = self.declared()?;
+        if self.check_owner(&desired).await? == Owner::Peer {
+            return self.follow_peer(&desired.target).await;
+        }
+        Box::pin(self.compose_values(&mut desired)).await?;
+        Box::pin(self.converge(&desired)).await
+    }
+
+    /// Returns the desired state without the values in the member.
+    fn declared(&self) -> Result<DesiredRelease, PassError> {
         let opened = self.controller.open(&self.release);
         let opened = opened.map_err(|error| PassError::Waiting(format!("values: {error}")))?;
-        let (config, desired) = (self.controller.config, DesiredRelease::from_release(&opened)?);
-        self.mask_values(&desired.values);
-        let target = &desired.target;
-        if self.check_owner(&desired).await? == Owner::Peer {
-            return self.follow_peer(target).await;
-        }
-        let mut stored = if Target::claimed_by(&self.release).as_ref() == Some(target) {
-            self.read(target).await?
-        } else {
-            Box::pin(self.read_unclaimed(target)).await?
-        };
+        Ok(DesiredRelease::from_release(&opened)?)
+    }
+
+    /// Runs the steps towards the desired state.
+    async fn converge(&mut self, desired: &DesiredRelease) -> Result<Outcome, PassError> {
+        let (config, target) = (self.controller.config, &desired.target);
+        let mut stored = self.read_newest(target).await?;
         if let Some(stored) = stored.as_ref().filter(|it| it.info.status != "uninstalled") {
             self.mask_values(&stored.values);
             self.mask_defaults(&stored.defaults);
@@ -262,13 +291,19 @@ impl Pass<'_> {
         loop {
             let step = plan::step(&plan::View {
                 release: &self.release,
-                desired: &desired,
+                desired,
                 stored: stored.as_ref(),
                 pulled: chart.as_ref().map(|it| it.version.as_str()),
                 now: config.env.now(),
             });
             // Every install and upgrade begins with a pull.
             if matches!(step, Step::Pull(_)) {
+                if let Some(stored) = stored.as_ref().filter(|it| self.has_only_new_values(it))
+                    && let Some(opens) = self.closed_until()
+                {
+                    return self.await_window(stored, opens).await;
+                }
+                self.exhausted().map_or(Ok(()), Err)?;
                 self.await_step()?;
                 self.await_dependencies(target).await?;
             }
@@ -284,14 +319,14 @@ impl Pass<'_> {
                 .await?;
             }
             match (step, &stored, &chart) {
-                (Step::Pull(version), ..) => match self.pull(&desired, version).await {
+                (Step::Pull(version), ..) => match self.pull(desired, version).await {
                     Err(PassError::Failed(failure)) => {
-                        return self.roll_back(&desired, stored.as_ref(), failure).await;
+                        return self.roll_back(desired, stored.as_ref(), failure).await;
                     }
-                    pulled => chart = Some(self.as_flux_packed(pulled?, &desired, stored.as_ref())),
+                    pulled => chart = Some(self.as_flux_packed(pulled?, stored.as_ref())),
                 },
                 (Step::UpToDate | Step::Adopt, Some(stored), _) => {
-                    return self.deployed(&desired, stored).await;
+                    return self.deployed(desired, stored).await;
                 }
                 (step @ (Step::Install | Step::Upgrade), _, Some(chart)) => {
                     let operation = if step == Step::Install {
@@ -300,8 +335,8 @@ impl Pass<'_> {
                         Operation::Upgrade
                     };
                     let stored =
-                        Box::pin(self.apply(operation, &desired, Some(chart), stored.as_ref())).await?;
-                    return self.deployed(&desired, &stored).await;
+                        Box::pin(self.install_or_upgrade(operation, desired, chart, stored.as_ref())).await?;
+                    return self.deployed(desired, &stored).await;
                 }
                 (Step::Unlock, Some(pending), _) => stored = self.unlock(target, pending).await?,
                 (Step::Restore, Some(begun), _) => {
@@ -404,13 +439,7 @@ impl Pass<'_> {
         current: Option<&StoredRevision>,
         failure: Failure,
     ) -> Result<Outcome, PassError> {
-        let history = self
-            .list(&desired.target, stored::history_selector(&desired.target))
-            .await?;
-        let history: Vec<StoredRevision> = history
-            .into_iter()
-            .filter_map(|it| StoredRevision::from_secret(it).ok())
-            .collect();
+        let history = self.history(&desired.target).await?;
         // If the current revision matches, only the repository changed, so a rollback would not help.
         let revision = plan::earlier_revision(desired, &history).filter(|revision| {
             current.is_some_and(|it| it.revision != *revision && it.info.status != "uninstalled")
@@ -418,7 +447,8 @@ impl Pass<'_> {
         let Some(revision) = revision.filter(|_| plan::abandoned(&self.release).is_none()) else {
             return Err(PassError::Failed(failure));
         };
-        let stored = Box::pin(self.apply(Operation::Rollback(revision), desired, None, current)).await?;
+        let stored =
+            Box::pin(self.apply(Operation::Rollback(revision), &desired.target, None, current)).await?;
         self.deployed(desired, &stored).await
     }
 
@@ -439,6 +469,23 @@ impl Pass<'_> {
         )?)
     }
 
+    /// Like [`Self::read`], also for a release that the HelmRelease has not claimed yet.
+    async fn read_newest(&self, target: &Target) -> Result<Option<StoredRevision>, PassError> {
+        if Target::claimed_by(&self.release).as_ref() == Some(target) {
+            self.read(target).await
+        } else {
+            Box::pin(self.read_unclaimed(target)).await
+        }
+    }
+
+    async fn history(&self, target: &Target) -> Result<Vec<StoredRevision>, PassError> {
+        let secrets = self.list(target, stored::history_selector(target)).await?;
+        Ok(secrets
+            .into_iter()
+            .flat_map(StoredRevision::from_secret)
+            .collect())
+    }
+
     /// Marks a revision with its owner and origin, and with its inputs if it is in the desired state.
     async fn mark(
         &self,
@@ -450,6 +497,10 @@ impl Pass<'_> {
         helm_plan::skipped::record(&mut secret, &self.skipped);
         if let Some(inputs) = inputs {
             meta::set_annotation(&mut secret, annotations::RELEASE_INPUTS, inputs);
+            meta::ensure_annotations(&mut secret).remove(values::DECLARED_INPUTS);
+            if let Some(declared) = self.declared_inputs.as_ref() {
+                meta::set_annotation(&mut secret, values::DECLARED_INPUTS, declared);
+            }
             if let Some((key, request)) = self.sync_request() {
                 meta::set_annotation(&mut secret, &key, request);
             }
@@ -471,190 +522,6 @@ impl Pass<'_> {
             )),
             other => other.map(drop).map_err(PassError::Member),
         }
-    }
-
-    async fn unlock(
-        &self,
-        target: &Target,
-        pending: &StoredRevision,
-    ) -> Result<Option<StoredRevision>, PassError> {
-        self.write(&self.interrupted(pending).await?).await?;
-        let note = format!(
-            "revision {} of release {target} was left {}",
-            pending.revision, pending.info.status
-        );
-        self.event(EventType::Warning, "HelmReleaseUnlocked", &note);
-        match self.read(target).await? {
-            Some(stored) if stored.is_pending() => {
-                Err(PassError::Waiting(format!("release {target} is locked again")))
-            }
-            stored => Ok(stored),
-        }
-    }
-
-    /// Installs, upgrades or rolls back, and returns the new revision.
-    async fn apply(
-        &mut self,
-        operation: Operation,
-        desired: &DesiredRelease,
-        chart: Option<&Chart>,
-        before: Option<&StoredRevision>,
-    ) -> Result<StoredRevision, PassError> {
-        let target = &desired.target;
-        if let Some(chart) = chart {
-            self.write_crds(operation, chart, desired).await?;
-        }
-        // Set the origin label first: Helm copies it to the new revision, even if this process dies.
-        if let Some(before) = before.filter(|_| operation != Operation::Install) {
-            self.mark(before, &self.origin, None).await?;
-        }
-        self.publish(&State::Running(operation), Some((target, before)))
-            .await?;
-        let (mut run, content) = (
-            Run::new(operation, target, before),
-            chart.map(|it| (it, &desired.values)),
-        );
-        let mut result = self.execute(&mut run, content).await;
-        let has_error = |result: &Result<(), PassError>, test: fn(&str) -> bool| matches!(result, Err(PassError::Failed(it)) if test(&it.message));
-        if has_error(&result, output::is_ownership_conflict) {
-            run.takes_ownership = true;
-            let second = self.execute(&mut run, content).await;
-            if !has_error(&second, output::is_unknown_flag) {
-                result = second;
-            }
-        }
-        if result.is_ok() || run.leftovers.has_updated && matches!(result, Err(PassError::Failed(_))) {
-            Box::pin(self.delete_leftovers(&mut run)).await?;
-        }
-        self.collect_skipped(&run, chart.filter(|_| result.is_ok()))
-            .await?;
-        let mut after = self.read(target).await?;
-        // `--replace` supersedes the uninstalled revision first. If no new one follows, Helm refuses the name for good.
-        if let Some(before) =
-            before.filter(|_| operation == Operation::Install && after.is_none() && !run.has_revision)
-        {
-            let mut secret = before.secret.clone();
-            meta::ensure_metadata(&mut secret).remove("resourceVersion");
-            self.write(&secret).await?;
-            after = self.read(target).await?;
-        }
-        match (result, after) {
-            (_, Some(stored)) if run.is_unchanged => Ok(stored),
-            (Ok(()), Some(stored)) if stored.info.status == "deployed" => {
-                let note = format!(
-                    "revision {} of release {target} has chart version {}",
-                    stored.revision, stored.chart.version
-                );
-                self.event(EventType::Normal, reasons::HELM_RELEASE_UPDATED, &note);
-                Ok(stored)
-            }
-            (Ok(()), _) => Err(PassError::Waiting(format!(
-                "release {target} was changed concurrently"
-            ))),
-            (Err(PassError::Failed(failure)), mut after) => {
-                if let Some(chart) = chart {
-                    self.controller.config.helm.0.pulls.evict(chart);
-                }
-                // A Helm that was killed leaves its revision pending.
-                if let Some(pending) = after
-                    .as_ref()
-                    .filter(|it| it.is_pending() && !output::is_locked(&failure.message))
-                {
-                    after = self.unlock(target, pending).await?;
-                }
-                if let Some(after) = after
-                    .as_ref()
-                    .filter(|it| !it.is_pending() && it.info.status != "uninstalled")
-                {
-                    self.mark(after, &self.origin, None).await?;
-                    // The rollback of an atomic upgrade has brought back what that had left behind.
-                    if run.has_revision && after.info.status == "deployed" {
-                        Box::pin(self.unguard_data(after)).await?;
-                    }
-                }
-                self.publish(&State::Failed(failure.clone()), Some((target, after.as_ref())))
-                    .await?;
-                Err(PassError::Failed(failure))
-            }
-            (Err(error), _) => Err(error),
-        }
-    }
-
-    /// Runs Helm, and decides on its writes meanwhile.
-    async fn execute(
-        &mut self,
-        run: &mut Run<'_>,
-        content: Option<(&Chart, &Value)>,
-    ) -> Result<(), PassError> {
-        let (operation, target) = (run.operation, run.target);
-        let Controller { config, stop, .. } = self.controller;
-        let identity = self.identity(&target.namespace).await?;
-        let member = if operation == Operation::Uninstall {
-            identity.existing
-        } else {
-            identity.deploying
-        };
-        let mut spec = operation.spec(&self.release);
-        // Helm fails if it may not create the namespace, even one that exists.
-        if identity.is_team {
-            spec["createNamespace"] = json!(false);
-        }
-        if let Some(before) = run
-            .before
-            .filter(|_| operation == Operation::Install && spec["replace"] != true)
-        {
-            if meta::label(&before.secret, annotations::ORIGIN).is_none() {
-                let message = format!(
-                    "release {target} was uninstalled with --keep-history; set the HelmChart's replace to true to reuse its name"
-                );
-                return Err(failed(reasons::HELM_RELEASE_FAILURE, message));
-            }
-            spec["replace"] = json!(true);
-        }
-        let (admission, requests) = Admission::channel();
-        let job = Job {
-            operation,
-            target,
-            spec: &spec,
-            content,
-            admission: if run.needs_admission() {
-                admission
-            } else {
-                Admission::default()
-            },
-            takes_ownership: run.takes_ownership,
-            edits: Edits {
-                labels: Release::of(&self.release)
-                    .iter()
-                    .flat_map(Release::labels)
-                    .collect(),
-                is_adopted: self.origin != markers::CREATED,
-                revision: run.revision.cloned(),
-            },
-        };
-        let result = tokio::select! {
-            biased;
-            result = config.helm.execute(&job, &member, &config.env, stop) => result,
-            never = Box::pin(self.admit(run, requests)) => match never {},
-        };
-        if let Some((chart, _)) = content.filter(|_| result.is_err()) {
-            self.mask_defaults(&helm_plan::archive::default_values(&chart.archive));
-        }
-        if let Some(before) = run.before.filter(|_| result.is_err()) {
-            self.mask_defaults(&before.defaults);
-        }
-        let refusal = run
-            .refusal
-            .take()
-            .filter(|_| result.is_err() && !run.has_revision);
-        self.has_run = refusal.is_none() && !run.is_unchanged;
-        tracing::info!(namespace = config.namespace, release = %target, ?operation, succeeded = result.is_ok(), "helm ran");
-        if let Some(refusal) = refusal {
-            return Err(refusal);
-        }
-        result.map_err(|error| {
-            PassError::from_helm(error.redacted(&self.redactor), reasons::HELM_RELEASE_FAILURE, "")
-        })
     }
 
     async fn deployed(
@@ -679,7 +546,17 @@ impl Pass<'_> {
                 .await?;
             return Err(PassError::Waiting("its hooks must run after a repair".to_owned()));
         }
+        let is_sync = self.is_sync_due(stored);
         self.mark(stored, &self.origin, Some(&inputs)).await?;
+        drift
+            .skipped
+            .extend(Box::pin(self.check_tests(stored, is_sync)).await?);
+        let patches = Patches::new(&self.release["spec"], &desired.target.namespace)
+            .ok()
+            .filter(|it| !it.is_empty());
+        drift
+            .skipped
+            .extend(patches.iter().flat_map(|it| it.warnings(&stored.objects())));
         self.report_deployed(&desired.target, stored, drift).await?;
         Ok(Outcome::After(next_check))
     }
@@ -693,14 +570,8 @@ impl Pass<'_> {
         let workloads = self.read_workloads(target, stored).await?;
         self.write_status(&State::Deployed, Some((target, Some(stored))))
             .await?;
-        self.record(Record {
-            generation: generation(&self.release),
-            state: State::Deployed,
-            workloads,
-            retry: None,
-            drift,
-            pause: None,
-        });
+        self.retry = None;
+        self.record_with(State::Deployed, workloads, drift);
         self.controller
             .rendered
             .locked()
@@ -771,9 +642,13 @@ impl Pass<'_> {
         state: &State,
         claim: Option<(&Target, Option<&StoredRevision>)>,
     ) -> Result<(), PassError> {
-        let Some(mut patch) = status::release(&self.release, state, claim) else {
-            return Ok(());
-        };
+        match status::release(&self.release, state, claim) {
+            Some(patch) => self.patch_status(patch).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn patch_status(&mut self, mut patch: Value) -> Result<(), PassError> {
         patch["metadata"] = json!({"uid": meta::uid(&self.release)});
         let Controller { config, releases, .. } = self.controller;
         let (namespace, name) = (Some(config.namespace.as_str()), meta::name(&self.release));
@@ -795,13 +670,23 @@ impl Pass<'_> {
     }
 
     fn set_state(&self, state: State) {
+        self.record_with(state, Vec::new(), deployer::ReleaseDrift::default());
+    }
+
+    fn record_with(
+        &self,
+        state: State,
+        workloads: Vec<(Workload, Option<Value>)>,
+        drift: deployer::ReleaseDrift,
+    ) {
         self.record(Record {
             generation: generation(&self.release),
-            state,
-            workloads: Vec::new(),
+            failed_test: self.failed_test.clone(),
             retry: self.retry.clone(),
-            drift: deployer::ReleaseDrift::default(),
             pause: None,
+            state,
+            workloads,
+            drift,
         });
     }
 

@@ -1,79 +1,23 @@
 //! The status of Helm Descriptions, kept current by watches of the releases' workloads.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::task::Poll;
 use std::time::Duration;
 
-use clock::MutexExt as _;
 use fleet_api::apps;
 use fleet_api::apps::{Description, DescriptionPhase, HelmRelease};
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, Stream, StreamExt as _};
-use futures::task::AtomicWaker;
 use helm_plan::status::{self, Entry, State};
 use helm_plan::workload::{self, Workload};
-use k8s_client::{Cache, CacheOptions, Change, Client, Outcome, Patch};
+use k8s_client::{Cache, CacheOptions, Change, Outcome, Patch};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
 
-use super::{Controller, Mode, Record, generation};
+use super::{Controller, Mode, generation};
 
 /// The polling interval for workloads whose watch has not synced.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay between a workload's edit or deletion and the check of its release, which Helm may be changing by hand.
 const EDIT_DELAY: Duration = Duration::from_secs(5);
-
-/// A watch of each kind of workload that a release has, by kind.
-#[derive(Default)]
-pub(super) struct Watches {
-    kinds: Mutex<BTreeMap<&'static str, (Cache, BoxStream<'static, Change>)>>,
-    /// Woken when a kind is added.
-    waker: AtomicWaker,
-}
-
-impl Watches {
-    fn cache(&self, member: &Client, workload: &Workload) -> Cache {
-        let start = || {
-            let options = CacheOptions {
-                project: workload::project,
-                ..CacheOptions::labels(workload::SELECTOR)
-            };
-            let cache = Cache::start(member.clone(), workload.resource.clone(), options);
-            let changes = k8s_client::controller::changes(&cache);
-            self.waker.wake();
-            (cache, changes)
-        };
-        self.kinds
-            .locked()
-            .entry(&workload.resource.kind)
-            .or_insert_with(start)
-            .0
-            .clone()
-    }
-
-    /// Stops the watches that no release needs.
-    pub(super) fn retain(&self, records: &BTreeMap<String, Record>) {
-        let workloads = || records.values().flat_map(|record| &record.workloads);
-        self.kinds
-            .locked()
-            .retain(|kind, _| workloads().any(|(it, _)| it.resource.kind == *kind));
-    }
-
-    /// The changes of all kinds.
-    pub(super) fn changes(&self) -> impl Stream<Item = (&'static str, Change)> {
-        stream::poll_fn(move |context| {
-            self.waker.register(context.waker());
-            for (kind, (_, changes)) in self.kinds.locked().iter_mut() {
-                if let Poll::Ready(Some(change)) = changes.poll_next_unpin(context) {
-                    return Poll::Ready(Some((*kind, change)));
-                }
-            }
-            Poll::Pending
-        })
-    }
-}
 
 pub(super) async fn read_workload(
     member: &k8s_client::Client,
@@ -129,7 +73,13 @@ impl Controller<'_> {
         let (mut entries, mut outcome) = (Vec::new(), Outcome::Done);
         for (mut entry, workloads) in found {
             for (workload, written) in workloads {
-                let cache = self.watches.cache(&config.member, &workload);
+                let cache = self.watches.cache(&*workload.resource.kind, || {
+                    let options = CacheOptions {
+                        project: workload::project,
+                        ..CacheOptions::labels(workload::SELECTOR)
+                    };
+                    Cache::start(config.member.clone(), workload.resource.clone(), options)
+                });
                 let cached = cache
                     .get(Some(&workload.namespace), &workload.name)
                     .filter(|_| cache.is_ready());
@@ -214,6 +164,9 @@ impl Controller<'_> {
                     |it| it.state.clone(),
                 ),
                 workloads: Vec::new(),
+                failed_test: record
+                    .filter(|_| is_current)
+                    .and_then(|it| it.failed_test.clone()),
                 drift: record.map(|it| it.drift.remaining.clone()).unwrap_or_default(),
                 warnings: record
                     .map(|it| [&it.drift.skipped[..], &it.drift.warnings].concat())
@@ -242,6 +195,7 @@ impl Controller<'_> {
                     State::Waiting("not uninstalled yet".to_owned())
                 },
                 workloads: Vec::new(),
+                failed_test: None,
                 drift: Vec::new(),
                 warnings: Vec::new(),
             };

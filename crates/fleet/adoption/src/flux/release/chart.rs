@@ -1,6 +1,7 @@
 //! Finds the chart of a HelmRelease.
 
 use fleet_api::chart_version::is_exact;
+use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use fleet_api::releases::Release;
 use fleet_api::sources::FluxFlags;
@@ -75,6 +76,18 @@ impl Locator<'_> {
     fn by_spec(&mut self, spec: &Value, holder: &Value) -> Result<Value, Stop> {
         let [reference, files] = ["sourceRef", "valuesFiles"].map(|it| &spec[it]);
         if reference["kind"] != "HelmRepository" || !list(files).is_empty() {
+            if reference["kind"] != "ExternalArtifact" && spec["reconcileStrategy"] != "Revision" {
+                let source = json!([
+                    Id::referenced(reference, holder),
+                    spec["chart"],
+                    spec["version"],
+                    files
+                ]);
+                self.release.versioned_source = Some(format!(
+                    "{:.16}",
+                    Digest::from_bytes(source.to_string().as_bytes()).hex()
+                ));
+            }
             let built = self
                 .part
                 .built
@@ -166,7 +179,9 @@ fn oci_chart(spec: &Value) -> Result<Value, String> {
                 "spec.ref.tag: {tag:?}: it must be a version of the chart; or set ref.semver or ref.digest"
             ));
         }
-        ["", range, _] => (chart.to_owned(), range.to_owned()),
+        ["", range, _] => {
+            return Ok(json!({"repo": repo, "chart": chart, "version": range, "prefixedTags": true}));
+        }
         [digest, ..] => (format!("{chart}@{digest}"), String::new()),
     };
     Ok(json!({"repo": repo, "chart": chart, "version": version}))

@@ -1,6 +1,7 @@
 //! Translates how a release is installed, upgraded, uninstalled and checked for drift.
 
 use fleet_api::annotations::{DRIFT, IGNORE_FIELDS};
+use fleet_api::apps::{Remediation, RemediationStrategy};
 use fleet_api::releases::Release;
 use machinery::json::{entries, items, strings, text};
 use machinery::{duration, meta};
@@ -32,6 +33,44 @@ fn is_remediated(action: &Value) -> bool {
             .unwrap_or(remediation["retries"].as_i64().is_some_and(|it| it != 0))
 }
 
+/// Returns the remediation of `install` or `upgrade`, unless it is retried without a limit.
+fn remediation(spec: &Value, operation: &str) -> Option<Remediation> {
+    let own = Some(&spec[operation]).filter(|it| it["strategy"]["name"] != "RetryOnFailure")?["remediation"]
+        .clone();
+    let retries = own["retries"]
+        .as_i64()
+        .map_or(0, |it| i32::try_from(it).unwrap_or(-1));
+    Some(Remediation {
+        retries: Some(retries),
+        remediate_last_failure: own["remediateLastFailure"]
+            .as_bool()
+            .or((operation == "upgrade" && retries > 0).then_some(true)),
+        strategy: (own["strategy"] == "uninstall").then_some(RemediationStrategy::Uninstall),
+    })
+}
+
+/// Gives the HelmChart the tests of a definition, if they are enabled.
+fn add_tests(spec: &Value, chart: &mut Value, release: &mut Release) -> Result<(), String> {
+    let test = &spec["test"];
+    if test["enable"] != true {
+        return Ok(());
+    }
+    let ignores = |operation: &str| {
+        spec[operation]["remediation"]["ignoreTestFailures"]
+            .as_bool()
+            .unwrap_or(test["ignoreFailures"] == true)
+    };
+    chart["spec"]["test"] = json!({"enable": true, "ignoreFailures": ignores("upgrade"), "timeoutSeconds": common(spec, "test")?["timeoutSeconds"]});
+    if test["filters"][0].is_object() {
+        chart["spec"]["test"]["filters"] = test["filters"].clone();
+    }
+    if ignores("install") != ignores("upgrade") {
+        release.options.entry("install".to_owned()).or_default()["test"] =
+            json!({"ignoreFailures": ignores("install")});
+    }
+    Ok(())
+}
+
 /// Gives the HelmChart the options of an upgrade, and `release` those that differ from them. Returns warnings.
 pub(super) fn add(
     spec: &Value,
@@ -49,7 +88,7 @@ pub(super) fn add(
         "" | "auto" => install["serverSideApply"] == false,
         mode => mode == "disabled",
     };
-    // Helm's atomic operations always wait.
+    // These are for an agent that knows no remediation. Helm's atomic operations always wait.
     let is_atomic = |action: &Value| is_remediated(action) && action["disableWait"] != true;
     let switches = [
         ("atomic", is_atomic(install)),
@@ -90,18 +129,19 @@ pub(super) fn add(
             }
         }
     }
+    for (field, operation) in [
+        ("installRemediation", "install"),
+        ("upgradeRemediation", "upgrade"),
+    ] {
+        options.extend(remediation(spec, operation).map(|it| (field.to_owned(), json!(it))));
+    }
+    add_tests(spec, chart, release)?;
     let drift = &spec["driftDetection"];
     add_drift(drift, chart)?;
     let warnings = [
         (
             upgrade["force"] == true && !is_client_side,
             "spec.upgrade.force has no effect unless upgrade.serverSideApply is disabled",
-        ),
-        (
-            [install, upgrade]
-                .iter()
-                .any(|it| is_remediated(it) && !is_atomic(it)),
-            "with disableWait, a failure is retried without remediation",
         ),
         (
             items(&drift["ignore"]).any(|it| it["target"].is_object()),

@@ -69,7 +69,8 @@ fn a_release_has_the_names_options_and_values_of_flux() {
         (
             "",
             "/spec",
-            "{repo: 'https://example.com', chart: web, version: '*', targetNamespace: apps, createNamespace: false, timeoutSeconds: 300, wait: true, waitForJob: true}",
+            "{repo: 'https://example.com', chart: web, version: '*', targetNamespace: apps, createNamespace: false, timeoutSeconds: 300, wait: true, waitForJob: true, \
+             installRemediation: {retries: 0}, upgradeRemediation: {retries: 0}}",
         ),
         (
             "targetNamespace: shop",
@@ -130,12 +131,47 @@ fn a_release_has_the_names_options_and_values_of_flux() {
         (secret, "/values", "a: {b: 0}"),
         (secret, "/sealedValues/values", "a: {b: hidden}"),
     ] {
-        assert_eq!(
-            chart(changes).unwrap().pointer(pointer).unwrap_or_default(),
-            &yaml::parse_one(expected).unwrap(),
-            "{changes}"
-        );
+        check(changes, pointer, expected);
     }
+}
+
+fn check(changes: &str, pointer: &str, expected: &str) {
+    assert_eq!(
+        chart(changes).unwrap().pointer(pointer).unwrap_or_default(),
+        &yaml::parse_one(expected).unwrap(),
+        "{changes}"
+    );
+}
+
+#[test]
+fn tests_patches_and_remediation_are_options_of_the_helm_chart() {
+    check(
+        "upgrade: {remediation: {retries: 2, strategy: uninstall}}",
+        "/spec/upgradeRemediation",
+        "{retries: 2, remediateLastFailure: true, strategy: Uninstall}",
+    );
+    check(
+        "install: {strategy: {name: RetryOnFailure}}",
+        "/spec/installRemediation",
+        "null",
+    );
+    let test = "test: {enable: true, timeout: 1m}, install: {remediation: {ignoreTestFailures: true}}";
+    check(
+        test,
+        "/spec/test",
+        "{enable: true, ignoreFailures: false, timeoutSeconds: 60}",
+    );
+    check(test, "/release/options/install/test", "{ignoreFailures: true}");
+    check(
+        "postRenderers: [{kustomize: {images: [{name: a, newTag: b}]}}]",
+        "/spec/patches",
+        "[{name: 'spec.postRenderers[0].kustomize.images[0]', image: {name: a, newTag: b}, optional: true}]",
+    );
+    check(
+        "valuesFrom: [{kind: Secret, name: none}, {kind: ConfigMap, name: map}]",
+        "/release/valuesFrom",
+        "[Secret/none]",
+    );
 }
 
 #[test]
@@ -156,10 +192,6 @@ fn a_hold_names_its_field_and_no_value_of_a_secret() {
         (
             "dependsOn: [{name: none}]",
             "no application defines HelmRelease apps/none",
-        ),
-        (
-            "valuesFrom: [{kind: Secret, name: none, optional: true}]",
-            "source copy",
         ),
         (
             "valuesFrom: [{kind: Secret, name: secret}]",

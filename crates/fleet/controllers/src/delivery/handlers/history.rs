@@ -13,6 +13,20 @@ use super::{differs, is_deleting};
 use crate::delivery::indexes::{is_deferred_override, subscription_key};
 use crate::delivery::{Delivery, Job};
 
+/// Returns the windows and gates of a Rollout, if it has any.
+fn windows(rollout: &Value) -> Option<Value> {
+    let spec = Rollout::view(rollout).spec();
+    let lists = spec
+        .waves()
+        .iter()
+        .map(|it| it.windows().json())
+        .chain([spec.windows().json(), spec.cluster_gates().json()]);
+    let all: Value = lists.cloned().collect();
+    machinery::json::items(&all)
+        .any(|it| !it[0].is_null())
+        .then_some(all.clone())
+}
+
 impl Delivery {
     pub(super) fn on_rollout(&self, change: &Change) {
         let view = |it: &Value| {
@@ -49,12 +63,8 @@ impl Delivery {
             // The Bases depend on whether a Rollout controls them.
             let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key);
             if let Some(subscription) = &subscription
-                && differs(change, |it| {
-                    Rollout::view(it).spec().cluster_gates().json().clone()
-                })
-                && change
-                    .states()
-                    .any(|it| !Rollout::view(it).spec().cluster_gates().is_empty())
+                && change.states().any(|it| windows(it).is_some())
+                && differs(change, windows)
             {
                 let uid = crate::index::IndexKey::Uid(machinery::meta::uid(subscription).to_owned());
                 for key in self.indexes().descriptions.keys(&[uid]) {

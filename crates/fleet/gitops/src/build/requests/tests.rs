@@ -204,7 +204,7 @@ async fn variables_and_marks_change_the_objects() {
         (
             &from.replace("vars", "absent"),
             MAP,
-            "no application delivers Secret flux-system/absent",
+            "no application delivers the content of Secret flux-system/absent",
         ),
         ("postBuild: {substitute: {a-b: c}}", MAP, "not a variable name"),
         ("force: true", MAP, "/recreate"),

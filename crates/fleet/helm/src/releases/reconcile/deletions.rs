@@ -17,7 +17,7 @@ use crate::admission::Verdict;
 
 /// What a run may delete.
 pub(super) struct Deletions {
-    cause: Cause,
+    pub(super) cause: Cause,
     /// The objects of the revision that is being applied.
     rendered: Vec<ObjectId>,
     hooks: Vec<ObjectId>,
@@ -41,7 +41,9 @@ impl Deletions {
     pub(super) fn new(operation: Operation, before: Option<&StoredRevision>) -> Self {
         let cause = match operation {
             Operation::Install => Cause::FailedInstall,
-            Operation::Upgrade | Operation::Rollback(_) | Operation::PostInstall => Cause::Upgrade,
+            Operation::Upgrade | Operation::Rollback(_) | Operation::PostInstall | Operation::Test => {
+                Cause::Upgrade
+            }
             Operation::Uninstall => Cause::Uninstall,
         };
         Self {
@@ -53,6 +55,13 @@ impl Deletions {
             of_charts: Vec::new(),
             of_manifests: Vec::new(),
             kept_hooks: Vec::new(),
+        }
+    }
+
+    pub(super) fn stepping_back(failed: &StoredRevision) -> Self {
+        Self {
+            cause: Cause::FailedInstall,
+            ..Self::new(Operation::Uninstall, Some(failed))
         }
     }
 

@@ -19,7 +19,9 @@ impl Controller<'_> {
             .and_then(|it| config.descriptions.get(Some(&config.namespace), &it.name))
             .unwrap_or_default();
         let index = status::charts(&description).position(|it| it.1 == name);
+        let is_installed = HelmRelease::view(release).status().version().is_some();
         index.is_some_and(|it| status::is_current(&description, it, release))
+            && !Release::of(release).is_some_and(|it| it.is_held || it.is_suspended && !is_installed)
             && self
                 .records()
                 .get(name)

@@ -14,7 +14,7 @@ use runtime::Chain;
 use super::{Pass, PassError};
 
 /// The resync interval of a deployed release, which may have been changed by hand.
-const RESYNC: Duration = Duration::from_mins(10);
+pub(super) const RESYNC: Duration = Duration::from_mins(10);
 /// The same if drift is repaired, or has been found.
 pub(super) const SHORT_RESYNC: Duration = Duration::from_mins(1);
 /// The delay of the check after Helm has run. The member may have dropped a field, and an upgrade may have left one that

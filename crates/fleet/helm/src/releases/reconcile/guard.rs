@@ -1,12 +1,14 @@
 //! Decides on Helm's writes during a run.
 
 use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
 
 use deployer::plan::ObjectId;
+use fleet_api::apps::HelmRelease;
 use helm_plan::command::Operation;
-use helm_plan::ownership;
 use helm_plan::spec::Target;
 use helm_plan::stored::{self, StoredRevision};
+use helm_plan::{markers, ownership};
 use k8s_client::{Client, Patch};
 use machinery::meta;
 use serde_json::Value;
@@ -25,7 +27,9 @@ pub(super) struct Run<'a> {
     /// Whether Helm's own check of who owns existing objects is off.
     pub(super) takes_ownership: bool,
     /// The Secret that Helm sees in place of the release's revisions.
-    pub(super) revision: Option<&'a Value>,
+    pub(super) revision: Option<Arc<Mutex<Value>>>,
+    /// Whether Helm's wait was ended for a newer change.
+    pub(super) is_abandoned: bool,
     /// Whether a revision was admitted.
     pub(super) has_revision: bool,
     /// Whether Helm was stopped because another tool has deployed the same content.
@@ -50,6 +54,7 @@ impl<'a> Run<'a> {
             before,
             takes_ownership: false,
             revision: None,
+            is_abandoned: false,
             has_revision: false,
             is_unchanged: false,
             refusal: None,
@@ -61,10 +66,18 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Returns an uninstall that undoes a failure.
+    pub(super) fn stepping_back(target: &'a Target, failed: &'a StoredRevision) -> Self {
+        Self {
+            deletions: Deletions::stepping_back(failed),
+            ..Self::new(Operation::Uninstall, target, Some(failed))
+        }
+    }
+
     /// The deployer has just decided on an uninstall and each of its objects. Only a hook lets that become outdated, and only
     /// custom objects must go before Helm would delete them.
     pub(super) fn needs_admission(&self) -> bool {
-        self.operation != Operation::Uninstall
+        self.deletions.cause != deletion::Cause::Uninstall
             || self
                 .before
                 .is_some_and(|it| !it.hooks().is_empty() || ids([it]).iter().any(ObjectId::is_custom))
@@ -121,7 +134,18 @@ impl Pass<'_> {
         let foreign = run
             .before
             .filter(|it| it.info.status == "deployed" && it.inputs().is_none());
-        if foreign.is_some_and(|it| it.has_content_of(&new)) {
+        let is_patched = !HelmRelease::view(&self.release)
+            .spec()
+            .options()
+            .patches()
+            .is_empty();
+        // Flux has applied the same patches.
+        if foreign.is_some_and(|it| {
+            it.has_content_of(
+                &new,
+                is_patched && !markers::is_rendered_by_flux(&self.release, it),
+            )
+        }) {
             run.is_unchanged = true;
             return Ok(Verdict::Refuse);
         }

@@ -1,6 +1,8 @@
 //! Makes sure that the hooks of an install run: also if it fails or is interrupted, and not if its objects were delivered as
 //! manifests before.
 
+use std::sync::{Arc, Mutex};
+
 use deployer::plan::{self, ObjectId};
 use fleet_api::apps::HelmOptions;
 use fleet_api::kubernetes::SECRETS;
@@ -48,15 +50,17 @@ impl Pass<'_> {
         if HelmOptions::view(&operation.spec(&self.release)).disable_hooks() != Some(true)
             && let Some(revision) = stored.with_post_install_as_tests()?
         {
+            self.exhausted().map_or(Ok(()), Err)?;
             let mut run = Run::new(operation, &desired.target, Some(stored));
-            run.revision = Some(&revision);
-            if let Err(mut error) = self.execute(&mut run, None).await {
-                if let PassError::Failed(failure) = &mut error {
+            run.revision = Some(Arc::new(Mutex::new(revision)));
+            match self.execute(&mut run, None).await {
+                Err(PassError::Failed(mut failure)) => {
                     failure.message.insert_str(0, "failed post-install: ");
                     // The retry needs no upgrade.
                     self.mark(stored, &self.origin, Some(&desired.inputs())).await?;
+                    return Err(Box::pin(self.remediate(Operation::Install, &desired.target, failure)).await);
                 }
-                return Err(error);
+                result => result?,
             }
         }
         let mut secret = stored.secret.clone();

@@ -17,12 +17,15 @@ use super::guard::{Run, ids, lists};
 use super::{Pass, PassError};
 use crate::admission::Verdict;
 
+/// How often Helm reads an object to update it. Further reads are those of its wait.
+const READS_OF_UPDATE: u32 = 3;
+
 /// The objects of a new revision, and of the failed ones before it.
 #[derive(Default)]
 pub(super) struct Leftovers {
     objects: Vec<Value>,
-    /// The index in `objects` of each API path, and whether Helm has reached it.
-    paths: BTreeMap<String, (usize, bool)>,
+    /// The index in `objects` of each API path, and how often Helm has read it.
+    paths: BTreeMap<String, (usize, u32)>,
     /// The objects of the failed revisions, except those that the new one renders the same.
     failed: Vec<Value>,
     /// The objects that only failed revisions have.
@@ -58,7 +61,7 @@ impl Pass<'_> {
                 let namespace = resource.namespaced.then(|| meta::namespace(object));
                 found
                     .paths
-                    .insert(resource.path(namespace, Some(meta::name(object))), (index, false));
+                    .insert(resource.path(namespace, Some(meta::name(object))), (index, 0));
             }
         }
         Ok(found)
@@ -67,10 +70,20 @@ impl Pass<'_> {
     /// Updates an object just before Helm does, so that it changes after the hooks and its pods are replaced only once.
     pub(super) async fn admit_update(&self, run: &mut Run<'_>, path: &str) -> Result<Verdict, PassError> {
         let (target, found) = (run.target, &mut run.leftovers);
-        let Some((index, is_reached)) = found.paths.get_mut(path).filter(|it| !it.1) else {
+        let Some((index, reads)) = found.paths.get_mut(path) else {
             return Ok(Verdict::Allow);
         };
-        (*is_reached, found.has_updated) = (true, true);
+        *reads += 1;
+        if *reads > 1 {
+            // No hook runs while Helm waits, and it records a failed read as a failed revision.
+            run.is_abandoned |= *reads > READS_OF_UPDATE && self.is_superseded();
+            return Ok(if run.is_abandoned {
+                Verdict::Refuse
+            } else {
+                Verdict::Allow
+            });
+        }
+        found.has_updated = true;
         let (objects, object) = (&found.objects, &found.objects[*index]);
         let id = [ObjectId::from_object(object)];
         let earlier = found

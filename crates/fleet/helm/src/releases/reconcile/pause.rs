@@ -2,12 +2,14 @@
 
 use deployer::{DriftPolicy, ReleaseDrift};
 use fleet_api::annotations::SYNC;
+use fleet_api::apps::HelmRelease;
 use fleet_api::cause::Reason;
 use fleet_api::pause::{self, Confirmation};
 use fleet_api::recovery;
 use helm_plan::plan::{self, Step};
-use helm_plan::spec::{DesiredRelease, Target};
-use helm_plan::status::{self, State};
+use helm_plan::spec::Target;
+use helm_plan::status::{self, Failure, State};
+use helm_plan::testing;
 use k8s_client::Outcome;
 use machinery::json::text;
 use machinery::meta;
@@ -79,6 +81,7 @@ impl Pass<'_> {
             state: State::Waiting(Reason::Paused.to_string()),
             workloads: Vec::new(),
             retry: None,
+            failed_test: None,
             drift: ReleaseDrift::default(),
             pause: None,
         };
@@ -91,12 +94,16 @@ impl Pass<'_> {
 
     /// Returns what a resume would change, and fills in the record.
     async fn pending_changes(&mut self, record: &mut Record) -> Result<Vec<String>, PassError> {
-        let opened = self
-            .controller
-            .open(&self.release)
-            .map_err(|it| PassError::Waiting(it.to_string()))?;
-        let desired = DesiredRelease::from_release(&opened)?;
-        self.mask_values(&desired.values);
+        if fleet_api::releases::is_stopped(&self.release) {
+            let target = Target::from_release(&self.release)?;
+            if let Some(stored) = self.read(&target).await? {
+                record.workloads = self.read_workloads(&target, &stored).await?;
+            }
+            record.state = State::Deployed;
+            return Ok(Vec::new());
+        }
+        let mut desired = self.declared()?;
+        self.compose_values(&mut desired).await?;
         let (config, release) = (self.controller.config, &self.release);
         let Some(stored) = self.read(&desired.target).await? else {
             return Ok(vec![format!("install {}", title(release))]);
@@ -116,7 +123,18 @@ impl Pass<'_> {
                 stored.revision
             )]);
         }
-        record.state = State::Deployed;
+        let outcome = testing::Outcome::recorded(&stored).unwrap_or_default();
+        let test = HelmRelease::view(release).spec().options().test();
+        record.state = match outcome
+            .failure
+            .filter(|_| test.enable() == Some(true) && test.ignore_failures() != Some(true))
+        {
+            Some(message) => State::Failed(Failure {
+                reason: fleet_api::reasons::TEST_FAILED,
+                message,
+            }),
+            None => State::Deployed,
+        };
         let policy = DriftPolicy::of(release).unwrap_or(DriftPolicy::Ignore);
         let repairs = policy == DriftPolicy::Repair || self.is_sync_due(&stored);
         let read_only = if repairs { DriftPolicy::Report } else { policy };

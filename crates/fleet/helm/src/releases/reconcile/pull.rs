@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use fleet_api::chart_archive;
 use fleet_api::entry::{self, Digest};
+use fleet_api::releases::Release;
 use fleet_api::{annotations, kubernetes, reasons};
 use helm_plan::spec::{self, DesiredRelease, Source};
 use helm_plan::stored::StoredRevision;
-use helm_plan::{archive, markers, status};
+use helm_plan::{archive, status};
 use k8s_client::ObjectKey;
 use machinery::meta;
 use runtime::Chain;
@@ -59,22 +60,16 @@ impl Pass<'_> {
         pulled.map_err(|error| PassError::from_helm(error, reasons::CHART_LOCATE_FAILURE, &context))
     }
 
-    /// Gives a chart from Git the suffix that Flux has added to its version, so that equal files render equal objects.
-    pub(super) fn as_flux_packed(
-        &self,
-        chart: Arc<Chart>,
-        desired: &DesiredRelease,
-        stored: Option<&StoredRevision>,
-    ) -> Arc<Chart> {
+    /// Keeps the suffix that Flux has added to a chart's version until that version changes, because pod templates often have it.
+    pub(super) fn as_flux_packed(&self, chart: Arc<Chart>, stored: Option<&StoredRevision>) -> Arc<Chart> {
+        let core = |it: &str| it.trim_start_matches('v').split('+').next().map(str::to_owned);
         let stored = stored.filter(|it| {
-            desired.source.archive().is_some()
-                && it.inputs().is_none()
-                && it
-                    .chart
-                    .version
-                    .split_once('+')
-                    .is_some_and(|it| it.0 == chart.version.trim_start_matches('v'))
-                && markers::is_rendered_by_flux(&self.release, it)
+            // Flux replaces a chart's own build metadata only with a digest.
+            let is_added = !chart.version.contains('+') || it.published_version() != it.chart.version;
+            Release::of(&self.release).is_some()
+                && it.chart.version.contains('+')
+                && is_added
+                && core(&it.chart.version) == core(&chart.version)
         });
         match stored.and_then(|it| archive::with_version(&chart.archive, &it.chart.version)) {
             Some(archive) => Arc::new(Chart {

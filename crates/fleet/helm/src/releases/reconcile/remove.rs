@@ -2,7 +2,9 @@
 
 use deletion::{KeepReason, ObjectId};
 use deployer::{RemovalResult, account};
-use fleet_api::releases::Release;
+use fleet_api::apps::HelmRelease;
+use fleet_api::helm_values::layers;
+use fleet_api::releases::{self, Release};
 use fleet_api::{apps, finalizers, reasons};
 use futures::future::OptionFuture;
 use helm_plan::command::Operation;
@@ -126,6 +128,10 @@ impl Pass<'_> {
         let Some(stored) = self.read(target).await? else {
             return Ok(());
         };
+        let declared = helm_plan::spec::values(HelmRelease::view(&self.release).spec().overrides());
+        if declared.is_ok_and(|it| it.get(layers::KEY).is_some()) || releases::is_stopped(&self.release) {
+            self.public_values = Some(json!({}));
+        }
         self.mask_values(&stored.values);
         if let Some(owner) = meta::controller(&self.release).filter(|_| !stored.omitted().is_empty()) {
             // Without an origin, a manifest adopts the object and never deletes it.

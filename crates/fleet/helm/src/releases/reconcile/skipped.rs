@@ -97,7 +97,7 @@ impl Pass<'_> {
         let is_replacing =
             self.replaces_crds() && !self.has_run && (self.is_edited || self.is_sync_due(stored));
         if is_replacing && remaining.iter().any(skipped::is_outdated) {
-            let chart = self.pull(desired, stored.chart.version.clone()).await?;
+            let chart = self.pull(desired, stored.published_version().to_owned()).await?;
             self.write_crds(Operation::Upgrade, &chart, desired).await?;
         }
         remaining.retain(|it| !(skipped::is_outdated(it) && (is_replacing || self.skips_crds())));

@@ -1,16 +1,18 @@
 //! Merges and sets values as Helm does.
 
+pub mod layers;
+
 use serde_json::{Value, json};
 
 /// Helm's limit on the depth of a path.
 const MAX_DEPTH: usize = 30;
 
-pub(crate) fn as_map(values: Value) -> Option<Value> {
+pub fn as_map(values: Value) -> Option<Value> {
     Some(if values.is_null() { json!({}) } else { values }).filter(Value::is_object)
 }
 
 /// A null is kept, because it removes a default of the chart.
-pub(crate) fn merge(merged: &mut Value, values: &Value) {
+pub fn merge(merged: &mut Value, values: &Value) {
     match (merged, values) {
         (Value::Object(merged), Value::Object(values)) => {
             for (key, value) in values {
@@ -21,7 +23,8 @@ pub(crate) fn merge(merged: &mut Value, values: &Value) {
     }
 }
 
-pub(crate) enum Segment {
+#[derive(Debug)]
+pub enum Segment {
     Key(String),
     Index(u16),
 }
@@ -41,7 +44,7 @@ fn split(text: &str, separator: char) -> Vec<String> {
 }
 
 /// Parses the key of a `helm --set`.
-pub(crate) fn parse_path(path: &str) -> Option<Vec<Segment>> {
+pub fn parse_path(path: &str) -> Option<Vec<Segment>> {
     let mut segments = Vec::new();
     for part in split(path, '.') {
         let mut pieces = part.split('[');
@@ -56,7 +59,7 @@ pub(crate) fn parse_path(path: &str) -> Option<Vec<Segment>> {
 }
 
 /// Parses the value of a `helm --set`. If it `is_text`, that of a `--set-string`.
-pub(crate) fn parse_value(content: &str, is_text: bool) -> Option<Value> {
+pub fn parse_value(content: &str, is_text: bool) -> Option<Value> {
     let typed = |text: &String| match (&*text.to_lowercase(), text.parse::<i64>()) {
         _ if is_text => json!(text),
         ("null", _) => Value::Null,
@@ -75,7 +78,7 @@ pub(crate) fn parse_value(content: &str, is_text: bool) -> Option<Value> {
     }
 }
 
-pub(crate) fn set(mut values: &mut Value, path: &[Segment], value: Value) -> Option<()> {
+pub fn set(mut values: &mut Value, path: &[Segment], value: Value) -> Option<()> {
     for segment in path {
         if values.is_null() {
             *values = if matches!(segment, Segment::Key(_)) {
@@ -96,4 +99,24 @@ pub(crate) fn set(mut values: &mut Value, path: &[Segment], value: Value) -> Opt
     }
     *values = value;
     Some(())
+}
+
+/// Returns `PATH=NUMBER` for `helm --set` if the value at a path is an integer, or a list of them. Helm reads every number in a
+/// values file as a float.
+pub fn integer_argument(values: &Value, path: &str) -> Option<String> {
+    let value = parse_path(path)?
+        .iter()
+        .fold(values, |value, segment| match segment {
+            Segment::Key(key) => &value[key],
+            Segment::Index(index) => &value[usize::from(*index)],
+        });
+    let number = |it: &Value| it.as_i64().map(|it| it.to_string());
+    let text = match value.as_array().filter(|it| !it.is_empty()) {
+        Some(list) => format!(
+            "{{{}}}",
+            list.iter().map(number).collect::<Option<Vec<_>>>()?.join(",")
+        ),
+        None => number(value)?,
+    };
+    (!path.contains([',', '='])).then(|| format!("{path}={text}"))
 }

@@ -1,0 +1,119 @@
+//! What the releases of an application take from its stored variants. Pure.
+
+use std::collections::BTreeSet;
+
+use adoption::Object;
+use application::source::Directory;
+use distribution::directories::{self, Directories};
+use distribution::variants::without_copies;
+use fleet_api::apps::HelmChart;
+use fleet_api::chart_archive;
+use fleet_api::feed::Feed;
+use fleet_api::releases::{self, Release};
+use serde_json::Value;
+
+use super::applications::add_new;
+
+const MAX_NAMED_FIELDS: usize = 6;
+
+/// Returns the objects that a directory has, with any copies.
+fn objects<'a>(stored: &'a Directories, directory: &'a str) -> impl Iterator<Item = &'a directories::Object> {
+    let listings = stored
+        .directories
+        .iter()
+        .filter(move |it| without_copies(it.0) == without_copies(directory));
+    listings
+        .flat_map(|it| &it.1.objects)
+        .filter_map(|it| stored.objects.get(*it))
+}
+
+/// Returns a HelmChart with the archive that it had before, if its files have changed and its version has not. Flux releases
+/// such an edit only with `reconcileStrategy: Revision`.
+pub(super) fn released(
+    chart: &Value,
+    stored: &Directories,
+    directory: &str,
+    build: &mut Directory,
+) -> Option<Object> {
+    let identity = |it: &Value| {
+        let options = HelmChart::view(it).spec().options();
+        Some((
+            Release::of(it)?.versioned_source?,
+            options.chart().to_owned(),
+            options.version()?.to_owned(),
+        ))
+    };
+    let (own, feed) = (identity(chart)?, Feed::from_object(chart));
+    let earlier = objects(stored, directory)
+        .filter(|it| it.feed == feed)
+        .filter_map(|it| it.content.as_ref());
+    let digest = earlier
+        .filter(|it| identity(it).as_ref() == Some(&own))
+        .find_map(chart_archive::archive_of)?;
+    let archive = stored
+        .archives
+        .get(&digest)
+        .filter(|_| chart_archive::archive_of(chart).as_ref() != Some(&digest))?;
+    let (mut released, version) = (chart.clone(), own.2);
+    released["spec"]["repo"] = chart_archive::repo(&digest).into();
+    build.archives.insert(digest, archive.clone());
+    let warning = format!(
+        "{feed}: its files have changed, but are not released while its version is {version}; raise that, or set reconcileStrategy: Revision"
+    );
+    add_new(&mut build.warnings, &[warning]);
+    Some(released.into())
+}
+
+/// Fails if a directory with a held release loses an object. That may have moved into the release, or be the release itself
+/// under a misspelt name.
+pub(super) fn check_drops<'a>(
+    hold: &str,
+    own: impl Iterator<Item = &'a Value>,
+    stored: &Directories,
+    directory: &str,
+) -> Result<(), String> {
+    let own = BTreeSet::from_iter(own.map(|it| Feed::from_object(it).identity_text()));
+    let dropped = objects(stored, directory).find(|it| !own.contains(&it.feed.identity_text()));
+    dropped.map_or(Ok(()), |it| {
+        Err(format!(
+            "{hold}; nothing is updated, because {} would be removed meanwhile",
+            it.feed
+        ))
+    })
+}
+
+/// Names the fields in which a new translation of the same definitions differs from the stored one.
+pub(crate) fn corrections(build: &Directory, stored: &Directories) -> String {
+    let mut all = Vec::new();
+    for (directory, members) in build
+        .per_cluster
+        .iter()
+        .flatten()
+        .filter_map(|it| Some((it.0, it.1.as_ref().ok()?)))
+    {
+        for chart in members
+            .objects
+            .iter()
+            .map(|it| &build.objects[*it])
+            .filter(|it| releases::is_translated(it))
+        {
+            let feed = Feed::from_object(chart);
+            let before = objects(stored, directory)
+                .find(|it| it.feed == feed)
+                .and_then(|it| it.content.as_ref());
+            for field in ["spec", releases::VALUES] {
+                let changed =
+                    machinery::patch::changed_paths(&before.unwrap_or_default()[field], &chart[field], &[]);
+                add_new(
+                    &mut all,
+                    &Vec::from_iter(changed.iter().map(|it| format!("/{field}{it} of {feed}"))),
+                );
+            }
+        }
+    }
+    match all.split_at_checked(MAX_NAMED_FIELDS) {
+        _ if all.is_empty() => "its objects".to_owned(),
+        Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
+        Some(_) | None => all.join(", "),
+    }
+}

@@ -1,0 +1,49 @@
+//! Which of a chart's tests run, and the record of their result on Helm's Secret.
+
+use fleet_api::apps::ChartTestView;
+use fleet_api::feed::Feed;
+use machinery::json::items;
+use machinery::meta;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::stored::StoredRevision;
+
+/// Holds an [`Outcome`] as JSON. Helm copies no annotation to a new revision.
+pub const ANNOTATION: &str = "apps.tombolo.io/tests";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcome {
+    /// The options that they ran with.
+    pub options: Value,
+    /// Why they have failed.
+    pub failure: Option<String>,
+    /// The test that has, if that is known.
+    pub test: Option<Feed>,
+}
+
+impl Outcome {
+    pub fn recorded(stored: &StoredRevision) -> Option<Self> {
+        serde_json::from_str(meta::annotation(&stored.secret, ANNOTATION)?).ok()
+    }
+
+    /// Like [`Self::recorded`], but a failure counts only for the same options.
+    pub fn of(stored: &StoredRevision, options: &Value) -> Option<Self> {
+        Self::recorded(stored).filter(|it| it.failure.is_none() || it.options == *options)
+    }
+}
+
+/// Returns whether a hook of a stored revision is a test that the filters select.
+pub fn selects(options: ChartTestView<'_>, hook: &Value) -> bool {
+    let named = |is_excluded: bool| {
+        let filters = options
+            .filters()
+            .iter()
+            .filter(move |it| it.exclude().unwrap_or(false) == is_excluded);
+        filters.map(|it| hook["name"] == it.name())
+    };
+    items(&hook["events"]).any(|it| it == "test")
+        && !named(true).any(|it| it)
+        && named(false).max() != Some(false)
+}
