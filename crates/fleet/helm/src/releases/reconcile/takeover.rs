@@ -3,6 +3,7 @@
 use deployer::is_same_application;
 use deployer::plan::{self, ObjectId};
 use fleet_api::annotations::{APPLIED_HASH, ORIGIN, RELEASE_INPUTS};
+use fleet_api::releases::Release;
 use fleet_api::{reasons, retention};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use helm_plan::command::Operation;
@@ -86,6 +87,9 @@ impl Pass<'_> {
                         run.moved.push(id.clone());
                     }
                     let mut patch = ownership::take_patch(&live, target, &origin);
+                    for (key, value) in Release::of(&self.release).iter().flat_map(Release::labels) {
+                        meta::set_label(&mut patch, key, &value);
+                    }
                     // A manifest that gets it back must apply it again, and remove what the chart has set.
                     if !listed.iter().any(|it| it.0.is_same_object(&id)) {
                         patch["metadata"]["annotations"][APPLIED_HASH] = Value::Null;
@@ -181,7 +185,7 @@ impl Pass<'_> {
         }
         let mut owner = "no release or application".to_owned();
         if let Some(other) = ownership::release_of(live) {
-            if let Some(claim) = self.claim_from(&other, id, &own).await? {
+            if let Some(claim) = self.claim_from(&other, live, id, &own).await? {
                 return Ok(claim);
             }
             owner = format!("release {other}");
@@ -209,6 +213,7 @@ impl Pass<'_> {
     async fn claim_from(
         &self,
         other: &Target,
+        live: &Value,
         id: &ObjectId,
         description: &str,
     ) -> Result<Option<Claim>, PassError> {
@@ -232,14 +237,22 @@ impl Pass<'_> {
                 return Ok(Some(Claim::Granted(origin.to_owned())));
             }
             let demand = config.deployer.demand().await.map_err(PassError::Waiting)?;
-            let mut owners = users.iter().filter_map(|it| meta::controller(it));
-            let is_peer = owners.any(|it| demand.are_peers(&it.name, description));
+            let peer = users
+                .iter()
+                .find(|it| meta::controller(it).is_some_and(|it| demand.are_peers(&it.name, description)));
             if !lists(&ids(&stored), id) {
-                // A marked object that has left a peer's chart has no owner, and may have the labels of a Flux root.
-                return Ok(is_peer.then(|| Claim::Granted(ADOPTED.to_owned())));
+                let Some(peer) = peer else { return Ok(None) };
+                // The peer's upgrade may not have reached the object yet. A marked one is released instead of moved.
+                let history = self.history(other).await?;
+                let is_released = ownership::is_guarded(live) || fleet_api::data::is_annotated(live);
+                let origin = stored
+                    .as_ref()
+                    .filter(|_| !is_released && lists(&ids(&history), id))
+                    .map_or(ADOPTED, |it| markers::origin(peer, it));
+                return Ok(Some(Claim::Granted(origin.to_owned())));
             }
             // A commit that moves it may reach this chart first.
-            return Ok(Some(if is_peer {
+            return Ok(Some(if peer.is_some() {
                 Claim::Pending(format!(
                     "belongs to release {other}; remove it from one of the charts"
                 ))

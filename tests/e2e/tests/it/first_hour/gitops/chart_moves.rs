@@ -238,6 +238,54 @@ fn an_object_that_moves_between_releases_has_only_the_fields_of_the_last() {
 }
 
 #[test]
+fn an_object_that_is_taken_during_the_upgrade_that_drops_it_keeps_its_origin() {
+    const MAP: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: moved}}";
+    const HOOK: &str = "{apiVersion: batch/v1, kind: Job, metadata: {name: hook, annotations: {helm.sh/hook: pre-upgrade}}, \
+        spec: {suspend: true, template: {spec: {restartPolicy: Never, containers: [{name: a, image: a}]}}}}";
+    let test = "first_hour::gitops::chart_moves::an_object_that_is_taken_during_the_upgrade_that_drops_it_keeps_its_origin";
+    let Some(site) = Site::enter(test, &[]) else {
+        return;
+    };
+    let terminal = &mut super::releases::start(&site, "helm4", 1);
+    for name in ["a", "b"] {
+        let metadata = format!("{{apiVersion: v2, name: {name}, version: 1.0.0}}");
+        let chart = helm_chart(
+            name,
+            &format!("chart: ../charts/{name}, targetNamespace: default"),
+        );
+        write(
+            terminal,
+            &[
+                (&format!("deploy/charts/{name}/Chart.yaml"), &metadata),
+                (
+                    &format!("deploy/charts/{name}/templates/own.yaml"),
+                    &MAP.replace("moved", name),
+                ),
+                (&format!("deploy/{name}/chart.yaml"), &chart),
+            ],
+        );
+    }
+    write(
+        terminal,
+        &[
+            ("deploy/charts/a/templates/map.yaml", MAP),
+            ("deploy/charts/a/templates/hook.yaml", HOOK),
+        ],
+    );
+    terminal.run(
+        "commit both && for it in a b; do tombolo source add $it --url $PWD/deploy --path $it --to-all; done",
+    );
+    terminal.run("kubectl wait source a b --for=condition=Ready --timeout=2m");
+    let sync = "commit edit && tombolo source sync a && tombolo source sync b";
+    terminal.run(&format!("mv deploy/charts/{{a,b}}/templates/map.yaml && {sync}"));
+    terminal.until("member 1 get cm moved -o yaml", &["release-name: b"]);
+    has(terminal, 1, "cm moved", "origin: created");
+    terminal.run("member 1 patch job hook -p '{\"spec\": {\"suspend\": false}}'");
+    terminal.run(&format!("rm deploy/charts/b/templates/map.yaml && {sync}"));
+    terminal.until("! member 1 get cm moved", &["not found"]);
+}
+
+#[test]
 fn a_root_takes_over_and_manages_releases() {
     let Some(site) = Site::enter(
         "first_hour::gitops::chart_moves::a_root_takes_over_and_manages_releases",
