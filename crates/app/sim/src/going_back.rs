@@ -294,7 +294,12 @@ impl GoingBack<'_> {
                 self.release(release, faults).await
             }
             Step::Revert => {
-                let release = self.healthy[self.run.random.below(self.healthy.len())].clone();
+                // The hub still has the files of a release that its Rollout has undone, so applying them changes nothing.
+                let mut earlier = self.healthy.clone();
+                earlier.retain(|it| {
+                    !self.has_rollout || it.serial != self.serial || it.serial == running.serial
+                });
+                let release = earlier.swap_remove(self.run.random.below(earlier.len()));
                 self.release(release, faults).await
             }
             Step::FailPods | Step::FailMigration if self.has_rollout => {
