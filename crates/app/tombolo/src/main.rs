@@ -26,7 +26,7 @@ fn main() -> ExitCode {
         && command == helm::post_render::COMMAND
     {
         return helm::post_render::run(settings.as_ref())
-            .map_or_else(|it| report_error(&anyhow::anyhow!(it), 1), |()| ExitCode::SUCCESS);
+            .map_or_else(|it| report_error(&it.into(), 1), |()| ExitCode::SUCCESS);
     }
     let (args, ignored_flags) = args::preprocess_args(std::env::args_os().collect());
     let matches = args::command().get_matches_from(args);

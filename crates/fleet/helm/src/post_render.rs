@@ -4,13 +4,14 @@ use std::io::{self, Read as _, Write as _};
 
 use helm_plan::command::{self, Major};
 use helm_plan::patches::Patches;
+use machinery::json::text;
 use runtime::subprocess::Workspace;
 use serde_json::{Value, json};
 
 /// The first argument of such a run. The second is a file with its settings.
 pub const COMMAND: &str = "__post-render";
-/// Precedes the error of such a run, which Helm wraps in its own.
-pub(crate) const ERROR: &str = "cannot patch: ";
+/// The file in the workspace with the error of such a run. Helm 4 does not pass on what a plugin prints.
+const ERROR: &str = ".patch-error";
 
 /// Prepares a workspace, and returns Helm's flags.
 pub(crate) fn install(
@@ -19,7 +20,7 @@ pub(crate) fn install(
     patches: &Value,
     namespace: &str,
 ) -> io::Result<Vec<String>> {
-    let settings = json!({"patches": patches, "namespace": namespace});
+    let settings = json!({"patches": patches, "namespace": namespace, "error": workspace.path().join(ERROR)});
     let file = workspace.secret_file(settings.to_string().as_bytes())?;
     // The file of a running program may have been replaced.
     let running = std::fs::read_link("/proc/self").map(|it| format!("/proc/{}/exe", it.display()));
@@ -34,20 +35,24 @@ pub(crate) fn install(
     Ok(flags)
 }
 
+/// Returns why the patches of a run have failed, if they have.
+pub(crate) fn error(workspace: &Workspace) -> Option<String> {
+    std::fs::read_to_string(workspace.path().join(ERROR)).ok()
+}
+
 /// Patches the manifests on standard input, and writes them to standard output.
 ///
 /// # Errors
-/// The message for standard error.
-pub fn run(settings: &std::path::Path) -> Result<(), String> {
-    let patch = || {
-        let settings: Value = serde_json::from_slice(&std::fs::read(settings)?)?;
-        let mut manifest = String::new();
-        io::stdin().read_to_string(&mut manifest)?;
-        let patches = Patches::new(&settings, machinery::json::text(&settings["namespace"]));
-        let patched = patches
-            .and_then(|it| it.apply(&manifest))
-            .map_err(io::Error::other)?;
-        io::stdout().write_all(patched.as_bytes())
-    };
-    patch().map_err(|error: io::Error| format!("{ERROR}{error}"))
+/// If a patch fails, or a file cannot be read or written.
+pub fn run(settings: &std::path::Path) -> io::Result<()> {
+    let settings: Value = serde_json::from_slice(&std::fs::read(settings)?)?;
+    let mut manifest = String::new();
+    io::stdin().read_to_string(&mut manifest)?;
+    match Patches::new(&settings, text(&settings["namespace"])).and_then(|it| it.apply(&manifest)) {
+        Ok(patched) => io::stdout().write_all(patched.as_bytes()),
+        Err(error) => {
+            std::fs::write(text(&settings["error"]), &error)?;
+            Err(io::Error::other(error))
+        }
+    }
 }

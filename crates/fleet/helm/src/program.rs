@@ -336,8 +336,7 @@ impl Helm {
         tokio::select! {
             result = self.run(&workspace, &arguments, values.as_bytes(), timeout, stop) => match result {
                 Err(Error::Failed(text)) => {
-                    let own = text.split_once(post_render::ERROR).map_or(&*text, |it| it.1);
-                    Err(Error::Failed(own.replace(&gateway.url, "")))
+                    Err(Error::Failed(post_render::error(&workspace).unwrap_or(text).replace(&gateway.url, "")))
                 }
                 other => other.map(drop),
             },

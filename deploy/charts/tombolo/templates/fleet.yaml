@@ -1105,10 +1105,10 @@ spec:
         resources: ["overrides"]
         scope: "*"
   validations:
-    - expression: "!object.spec.?valuesFrom.orValue([]).exists(s, has(s.secretKeyRef)) || oldObject != null && object.spec == oldObject.spec || authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()"
+    - expression: "!object.spec.?valuesFrom.orValue([]).exists(s, has(s.secretKeyRef) && !s.?inCluster.orValue(false)) || oldObject != null && object.spec == oldObject.spec || authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()"
       message: "spec.valuesFrom: a secretKeyRef needs permission to get secrets in the Override's namespace"
       reason: "Forbidden"
-    - expression: "!object.spec.?valuesFrom.orValue([]).exists(s, has(s.configMapKeyRef)) || oldObject != null && object.spec == oldObject.spec || authorizer.group('').resource('configmaps').namespace(request.namespace).check('get').allowed()"
+    - expression: "!object.spec.?valuesFrom.orValue([]).exists(s, has(s.configMapKeyRef) && !s.?inCluster.orValue(false)) || oldObject != null && object.spec == oldObject.spec || authorizer.group('').resource('configmaps').namespace(request.namespace).check('get').allowed()"
       message: "spec.valuesFrom: a configMapKeyRef needs permission to get configmaps in the Override's namespace"
       reason: "Forbidden"
 ---

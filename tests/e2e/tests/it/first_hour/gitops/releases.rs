@@ -22,7 +22,7 @@ pub(super) fn start(site: &Site, helm: &str, members: u8) -> Terminal {
         &format!(
             "tombolo up --members {members} --without search,pools,console --allow-local-sources 2>hub.log &"
         ),
-        &["kubeconfig"],
+        &["controllers running"],
     );
     terminal.run("export KUBECONFIG=.tombolo/kubeconfig");
     for member in 1..=members {
@@ -215,7 +215,7 @@ fn a_failed_test_rolls_its_wave_back() {
 
     deliver_chart(terminal, options, "v: broken");
     terminal.until("! tombolo status app", &["the test Pod default/smoke"]);
-    terminal.until("tombolo logs app", &["it serves broken"]);
+    terminal.until("tombolo logs --subscription app", &["it serves broken"]);
     terminal.run("kubectl annotate rollouts.apps.tombolo.io app apps.tombolo.io/fail-fast=true");
     terminal.until("! tombolo rollout status app", &["RolledBack"]);
     terminal.until("west logs smoke", &["it serves good"]);
