@@ -205,6 +205,11 @@ impl Demand {
             .is_some_and(|it| it.placement != Placement::No && it.gone_back.is_none() && !it.has(id))
     }
 
+    /// Whether a rollback or undo of a Description's Subscription is in effect.
+    pub fn has_gone_back(&self, description: &str) -> bool {
+        self.owner(description).is_some_and(|it| it.gone_back.is_some())
+    }
+
     /// Whether a commit has moved an object or release to a peer, and a Description lists it only because it waits for that commit
     /// or was rolled back. The peer's content is then no conflict.
     pub fn has_given(&self, from: &str, to: &str, id: &ObjectId) -> bool {

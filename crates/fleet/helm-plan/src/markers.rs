@@ -25,6 +25,14 @@ pub const POST_INSTALL: &str = "apps.tombolo.io/post-install";
 /// The label that records the ServiceAccount of a root's release, for the same purpose.
 const ACCOUNT: &str = "apps.tombolo.io/service-account";
 
+/// Marks the revisions of a suspended release. Helm copies it to one that somebody makes by hand.
+const SUSPENDED: &str = "apps.tombolo.io/suspended";
+
+/// Returns whether a release was suspended when it was last reconciled.
+pub fn was_suspended(stored: &StoredRevision) -> bool {
+    meta::label(&stored.secret, SUSPENDED).is_some()
+}
+
 /// Starts a label for each release that a release depends on. Unlike an annotation, it outlasts the start of an uninstall.
 const NEEDS: &str = "apps.tombolo.io/needs-";
 
@@ -112,7 +120,10 @@ pub fn marked(stored: &StoredRevision, origin: &str, release: &Value, all: &[Arc
         meta::ensure_labels(&mut secret).remove(NO_HOOKS);
     }
     let labels = meta::ensure_labels(&mut secret);
-    labels.retain(|key, _| key != ACCOUNT && !key.starts_with(NEEDS));
+    labels.retain(|key, _| key != ACCOUNT && key != SUSPENDED && !key.starts_with(NEEDS));
+    if Release::of(release).is_some_and(|it| it.is_suspended) {
+        labels.insert(SUSPENDED.to_owned(), json!("true"));
+    }
     if let Some(release) = Release::of(release).filter(|_| origin == CREATED) {
         labels.extend(
             release

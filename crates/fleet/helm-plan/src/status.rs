@@ -4,7 +4,6 @@ use fleet_api::apps::{self, Description, DescriptionPhase, HelmRelease};
 use fleet_api::cause::{self, Cause, Reason};
 use fleet_api::chart_values::SealedValues;
 use fleet_api::feed::Feed;
-use fleet_api::helm_values::layers;
 use fleet_api::{reasons, releases, secret};
 use jiff::Timestamp;
 use machinery::json::list;
@@ -77,10 +76,10 @@ pub fn release(
         State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
         State::Running(Operation::Test) => ("deployed", "Testing"),
         State::Deployed => {
-            // Notes often print credentials. Encrypted values are no object.
+            // Notes often print credentials, so they are shown only for values that the hub has in clear.
             let values = spec::values(HelmRelease::view(release).spec().overrides());
-            let is_public =
-                values.is_ok_and(|it| it.get(layers::KEY).is_none()) && !releases::is_stopped(release);
+            let is_public = stored
+                .is_some_and(|it| values.is_ok_and(|values| machinery::json::equal(&it.values, &values)));
             status["failures"] = Value::Null;
             status["notes"] =
                 json!(Some(truncate(&info.notes)).filter(|notes| is_public && !notes.is_empty()));

@@ -1,12 +1,13 @@
 //! Which of a chart's tests run, and the record of their result on Helm's Secret.
 
-use fleet_api::apps::ChartTestView;
+use fleet_api::apps::{ChartTestView, HelmRelease};
 use fleet_api::feed::Feed;
 use machinery::json::items;
 use machinery::meta;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::status::Failure;
 use crate::stored::StoredRevision;
 
 /// Holds an [`Outcome`] as JSON. Helm copies no annotation to a new revision.
@@ -24,7 +25,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    pub fn recorded(stored: &StoredRevision) -> Option<Self> {
+    fn recorded(stored: &StoredRevision) -> Option<Self> {
         serde_json::from_str(meta::annotation(&stored.secret, ANNOTATION)?).ok()
     }
 
@@ -32,6 +33,16 @@ impl Outcome {
     pub fn of(stored: &StoredRevision, options: &Value) -> Option<Self> {
         Self::recorded(stored).filter(|it| it.failure.is_none() || it.options == *options)
     }
+}
+
+/// Returns the recorded failure of a revision's tests, if it counts for a HelmRelease.
+pub fn recorded_failure(release: &Value, stored: &StoredRevision) -> Option<Failure> {
+    let test = HelmRelease::view(release).spec().options().test();
+    (test.enable() == Some(true) && test.ignore_failures() != Some(true)).then_some(())?;
+    Some(Failure {
+        reason: fleet_api::reasons::TEST_FAILED,
+        message: Outcome::recorded(stored)?.failure?,
+    })
 }
 
 /// Returns whether a hook of a stored revision is a test that the filters select.

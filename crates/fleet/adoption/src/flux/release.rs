@@ -83,18 +83,16 @@ pub(super) fn stopped(
     root: &Value,
     is_held: bool,
 ) -> Result<Part, String> {
-    let ((release, mut chart), mut part) = (identify(definition, is_kept, flags, root)?, Part::default());
+    let ((mut release, mut chart), mut part) = (identify(definition, is_kept, flags, root)?, Part::default());
     part.warnings.extend((!is_held).then(|| {
         format!(
             "{HELM_RELEASE} {} is suspended in the repository",
             Id::of(definition)
         )
     }));
-    let release = Release {
-        is_held,
-        is_suspended: !is_held,
-        ..release
-    };
+    (release.is_held, release.is_suspended) = (is_held, !is_held);
+    // A test that has failed still counts. An invalid timeout is reported as a hold.
+    options::add_tests(&definition["spec"], &mut chart, &mut release).ok();
     machinery::patch::merge_patch(
         &mut chart["spec"],
         &json!({"repo": "://stopped", "chart": "stopped", "version": "0.0.0"}),

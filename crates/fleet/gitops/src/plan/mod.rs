@@ -14,8 +14,8 @@ use std::sync::Arc;
 use application::source::Difference;
 use fleet_api::revisions::Commit;
 use fleet_api::roots::TRANSLATION;
-use fleet_api::sources::{Correction, FETCH, FORCE, Source, Spec};
-use machinery::meta;
+use fleet_api::sources::{Correction, FETCH, FORCE, SYNCED, Source, Spec};
+use machinery::{conditions, meta};
 use serde_json::Value;
 
 use self::siblings::SourceInfo;
@@ -232,6 +232,12 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     if let Some(step) = applied.and_then(|it| snapshot.without_apply(it, &revision)) {
         return step;
     }
+    if applied.is_some_and(|it| snapshot.was_held_before_upgrade(it)) {
+        let name = meta::name(source);
+        let message =
+            format!("an earlier release of Tombolo held it; deliver it with `tombolo source sync {name}`");
+        return Decision::Refuse(Reason::Held.with(message)).into();
+    }
     if !is_forced && let Some(decision) = siblings::await_dependency(snapshot) {
         return decision.into();
     }
@@ -288,10 +294,21 @@ impl<'a> Snapshot<'a> {
             })
     }
 
+    fn is_sync_requested(&self) -> bool {
+        meta::annotation(self.source, FETCH) != Source::view(self.source).status().last_handled_fetch()
+    }
+
+    /// Returns whether a hold may have ended only because the translation has changed, and no sync is requested.
+    fn was_held_before_upgrade(&self, applied: &AppliedCommit) -> bool {
+        let synced = conditions::condition(self.source, SYNCED);
+        Source::view(self.source).root().is_some()
+            && applied.translation < Some(TRANSLATION)
+            && synced.is_some_and(|it| it["reason"] == "Held")
+            && !self.is_sync_requested()
+    }
+
     /// Returns the step for a commit that needs no apply. A corrected translation waits for a change or a requested sync.
     fn without_apply(&self, applied: &AppliedCommit, next: &AppliedCommit) -> Option<Step> {
-        let is_requested =
-            meta::annotation(self.source, FETCH) != Source::view(self.source).status().last_handled_fetch();
         let correction = if applied.settings_digest != next.settings_digest {
             return None;
         } else if applied.rendered_digest == next.rendered_digest {
@@ -313,7 +330,7 @@ impl<'a> Snapshot<'a> {
                 ),
             })
         };
-        if correction.is_some() && is_requested {
+        if correction.is_some() && self.is_sync_requested() {
             return None;
         }
         self.if_complete(Decision::Advance(AppliedCommit {

@@ -7,9 +7,10 @@ use clock::MutexExt as _;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::drops::{self, Drop, Receiver};
 use fleet_api::feed::Feed;
+use fleet_api::sources::SYNCED;
 use k8s_client::ObjectKey;
 use k8s_client::controller::{Action, Plan};
-use machinery::meta;
+use machinery::{conditions, meta};
 use runtime::Chain;
 use serde_json::Value;
 
@@ -76,6 +77,33 @@ impl Pass<'_> {
             self.write_drops(&subscription, Vec::new()).await?;
         }
         Ok(())
+    }
+
+    /// A Source that is being deleted reads no more commits, so its drops wait only for the Sources that are still rolling out.
+    pub(super) async fn update_drops_of_deleted(&self) {
+        let (reconciler, subscription) = (self.reconciler, self.cached_subscription().unwrap_or_default());
+        let is_pending = |name: &str| {
+            let key = key_of(name);
+            let source = reconciler
+                .sources
+                .get_key(&key)
+                .filter(|it| !meta::is_deleting(it));
+            source.is_some_and(|it| {
+                conditions::condition(&it, SYNCED).is_none_or(|it| it["status"] != "True")
+                    || self.unstable(&key, &subscription).is_some()
+            })
+        };
+        let mut all = drops::of(&subscription);
+        for drop in &mut all {
+            drop.reader.take_if(|it| !is_pending(it));
+            drop.receivers.retain(|it| is_pending(&it.name));
+        }
+        all.retain(|it| it.initial_wait().is_some());
+        if !all.is_empty() {
+            reconciler.droppers.locked().insert(self.key.clone());
+        }
+        // The deletion is retried until the Subscription is gone.
+        self.write_drops(&subscription, all).await.ok();
     }
 
     async fn write_drops(&self, subscription: &Value, all: Vec<Drop>) -> Result<(), Stop> {

@@ -439,6 +439,7 @@ impl<'a> Pass<'a> {
         if !Source::view(self.source).is_parent()
             && let Ok(application) = self.application()
         {
+            self.update_drops_of_deleted().await;
             let obstacle = match application.delete().await {
                 Ok(is_gone) => (!is_gone).then(|| "its Subscription is being deleted".to_owned()),
                 Err(error) => {

@@ -10,7 +10,9 @@ use fleet_api::apps::HelmChart;
 use fleet_api::chart_archive;
 use fleet_api::feed::Feed;
 use fleet_api::releases::{self, Release};
-use serde_json::Value;
+use machinery::meta;
+use machinery::patch::merge_patch;
+use serde_json::{Value, json};
 
 use super::applications::add_new;
 
@@ -28,7 +30,7 @@ fn objects<'a>(stored: &'a Directories, directory: &'a str) -> impl Iterator<Ite
 }
 
 /// Returns a HelmChart with the archive that it had before, if its files have changed and its version has not. Flux releases
-/// such an edit only with `reconcileStrategy: Revision`.
+/// such an edit only with `reconcileStrategy: Revision`. A stopped release remembers its archive for the same reason.
 pub(super) fn released(
     chart: &Value,
     stored: &Directories,
@@ -43,24 +45,30 @@ pub(super) fn released(
             options.version()?.to_owned(),
         ))
     };
-    let (own, feed) = (identity(chart)?, Feed::from_object(chart));
-    let earlier = objects(stored, directory)
+    let (mut release, feed) = (Release::of(chart)?, Feed::from_object(chart));
+    let (earlier, digest) = objects(stored, directory)
         .filter(|it| it.feed == feed)
-        .filter_map(|it| it.content.as_ref());
-    let digest = earlier
-        .filter(|it| identity(it).as_ref() == Some(&own))
-        .find_map(chart_archive::archive_of)?;
-    let archive = stored
-        .archives
-        .get(&digest)
-        .filter(|_| chart_archive::archive_of(chart).as_ref() != Some(&digest))?;
-    let (mut released, version) = (chart.clone(), own.2);
+        .filter_map(|it| it.content.as_ref())
+        .find_map(|it| Some((identity(it)?, chart_archive::archive_of(it)?)))?;
+    let (archive, mut released) = (stored.archives.get(&digest)?, chart.clone());
+    if release.is_stopped() {
+        release.versioned_source = Some(earlier.0);
+        meta::set_annotation(&mut released, releases::ANNOTATION, &json!(release).to_string());
+        merge_patch(
+            &mut released["spec"],
+            &json!({"chart": earlier.1, "version": earlier.2}),
+        );
+    } else if identity(chart)? == earlier && chart_archive::archive_of(chart)? != digest {
+        let warning = format!(
+            "{feed}: its files have changed, but are not released while its version is {}; raise that, or set reconcileStrategy: Revision",
+            earlier.2
+        );
+        add_new(&mut build.warnings, &[warning]);
+    } else {
+        return None;
+    }
     released["spec"]["repo"] = chart_archive::repo(&digest).into();
     build.archives.insert(digest, archive.clone());
-    let warning = format!(
-        "{feed}: its files have changed, but are not released while its version is {version}; raise that, or set reconcileStrategy: Revision"
-    );
-    add_new(&mut build.warnings, &[warning]);
     Some(released.into())
 }
 

@@ -286,6 +286,9 @@ impl Pass<'_> {
             self.mask_values(&stored.values);
             self.mask_defaults(&stored.defaults);
             self.origin = markers::origin(&self.release, stored).to_owned();
+            if self.is_still_suspended(stored).await? {
+                return Box::pin(self.report_stopped(stored, "suspended by a later revision")).await;
+            }
         }
         let mut chart: Option<Arc<Chart>> = None;
         loop {

@@ -50,7 +50,7 @@ fn remediation(spec: &Value, operation: &str) -> Option<Remediation> {
 }
 
 /// Gives the HelmChart the tests of a definition, if they are enabled.
-fn add_tests(spec: &Value, chart: &mut Value, release: &mut Release) -> Result<(), String> {
+pub(super) fn add_tests(spec: &Value, chart: &mut Value, release: &mut Release) -> Result<(), String> {
     let test = &spec["test"];
     if test["enable"] != true {
         return Ok(());

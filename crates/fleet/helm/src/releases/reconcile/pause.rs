@@ -2,13 +2,12 @@
 
 use deployer::{DriftPolicy, ReleaseDrift};
 use fleet_api::annotations::SYNC;
-use fleet_api::apps::HelmRelease;
 use fleet_api::cause::Reason;
 use fleet_api::pause::{self, Confirmation};
 use fleet_api::recovery;
 use helm_plan::plan::{self, Step};
 use helm_plan::spec::Target;
-use helm_plan::status::{self, Failure, State};
+use helm_plan::status::{self, State};
 use helm_plan::testing;
 use k8s_client::Outcome;
 use machinery::json::text;
@@ -98,6 +97,11 @@ impl Pass<'_> {
             let target = Target::from_release(&self.release)?;
             if let Some(stored) = self.read(&target).await? {
                 record.workloads = self.read_workloads(&target, &stored).await?;
+                if stored.info.status != "deployed"
+                    || testing::recorded_failure(&self.release, &stored).is_some()
+                {
+                    return Ok(Vec::new());
+                }
             }
             record.state = State::Deployed;
             return Ok(Vec::new());
@@ -123,18 +127,7 @@ impl Pass<'_> {
                 stored.revision
             )]);
         }
-        let outcome = testing::Outcome::recorded(&stored).unwrap_or_default();
-        let test = HelmRelease::view(release).spec().options().test();
-        record.state = match outcome
-            .failure
-            .filter(|_| test.enable() == Some(true) && test.ignore_failures() != Some(true))
-        {
-            Some(message) => State::Failed(Failure {
-                reason: fleet_api::reasons::TEST_FAILED,
-                message,
-            }),
-            None => State::Deployed,
-        };
+        record.state = testing::recorded_failure(release, &stored).map_or(State::Deployed, State::Failed);
         let policy = DriftPolicy::of(release).unwrap_or(DriftPolicy::Ignore);
         let repairs = policy == DriftPolicy::Repair || self.is_sync_due(&stored);
         let read_only = if repairs { DriftPolicy::Report } else { policy };

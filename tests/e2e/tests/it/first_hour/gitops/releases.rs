@@ -296,6 +296,109 @@ fn each_cluster_has_its_own_variables_and_a_hold_stops_only_its_dependents() {
     terminal.run(READY);
 }
 
+#[test]
+fn a_suspended_release_stays_as_it_is() {
+    const SERVICE: &str = "{apiVersion: v1, kind: Service, metadata: {name: '{{ .Release.Name }}'}, \
+        spec: {type: '{{ .Values.type }}', ports: [{port: 80}]}}";
+    let Some(site) = Site::enter(
+        "first_hour::gitops::releases::a_suspended_release_stays_as_it_is",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut start(&site, "helm4", 1);
+    let all = |value: &str, is_suspended: bool| {
+        let own = "valuesFrom: [{kind: Secret, name: own, valuesKey: k, targetPath: type}]";
+        let values = format!("values: {{v: {value}}}");
+        [
+            release("failed", &format!("suspend: {is_suspended}, {own}")),
+            release("waiting", "dependsOn: [{name: failed}]"),
+            release("healthy", &format!("suspend: {is_suspended}, {values}")),
+            release("other", &values),
+        ]
+        .concat()
+    };
+    write(
+        terminal,
+        &[
+            METADATA,
+            ("deploy/chart/templates/map.yaml", MAP),
+            ("deploy/chart/templates/service.yaml", SERVICE),
+            ("deploy/root/app.yaml", &kustomization("")),
+            ("deploy/app/all.yaml", &all("one", false)),
+        ],
+    );
+    terminal.run(&format!(
+        "member 1 create secret generic own --from-literal=k=hunter2 && commit all && {ADD_ROOT}"
+    ));
+    terminal.until(
+        "! tombolo status app.default.app",
+        &["Unsupported value: \"***\""],
+    );
+    has(terminal, 1, "cm healthy", "v: one");
+
+    let unreleased = MAP.replace("data: {", "data: {edit: unreleased, ");
+    deliver(
+        terminal,
+        &[
+            ("deploy/app/all.yaml", &all("two", true)),
+            ("deploy/chart/templates/map.yaml", &unreleased),
+        ],
+    );
+    terminal.until(
+        "! tombolo status app.default.app",
+        &["ERROR", "it is suspended, and stays at its failed revision"],
+    );
+    has(terminal, 1, "cm other", "v: two");
+    terminal.run("! kubectl get desc,hr,events -A -o yaml | grep hunter2 && ! member 1 get cm waiting");
+
+    terminal.run("tombolo rollout undo app.default.app");
+    has(terminal, 1, "cm other", "v: one");
+    terminal.until("kubectl get desc -A -o yaml", &["suspended by a later revision"]);
+
+    deliver(terminal, &[("deploy/app/all.yaml", &all("three", false))]);
+    terminal.until(
+        "member 1 get cm healthy -o jsonpath={.data}",
+        &["{\"v\":\"three\"}"],
+    );
+}
+
+#[test]
+fn a_root_is_deleted_while_a_drop_waits() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::releases::a_root_is_deleted_while_a_drop_waits",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut start(&site, "helm4", 1);
+    let root = kustomization("") + &kustomization("").replace("app,", "next,");
+    let map = |name: &str| {
+        format!("--- {{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, namespace: default}}}}\n")
+    };
+    write(
+        terminal,
+        &[
+            METADATA,
+            ("deploy/chart/templates/map.yaml", MAP),
+            ("deploy/root/all.yaml", &root),
+            ("deploy/app/all.yaml", &(map("stays") + &release("dropped", ""))),
+            ("deploy/next/all.yaml", &map("next")),
+        ],
+    );
+    terminal.run(&format!("commit all && {ADD_ROOT} && {READY}"));
+    let fails = release("fails", "valuesFrom: [{kind: Secret, name: missing}]");
+    deliver(
+        terminal,
+        &[
+            ("deploy/app/all.yaml", &map("stays")),
+            ("deploy/next/all.yaml", &fails),
+        ],
+    );
+    terminal.until("! tombolo status app", &["default/dropped stays until"]);
+    terminal.run("kubectl delete source app --timeout=2m && ! member 1 get cm dropped");
+}
+
 /// `tests/e2e/skew.sh` runs this.
 #[test]
 fn a_corrected_translation_waits_after_an_upgrade() {
@@ -325,19 +428,35 @@ fn a_corrected_translation_waits_after_an_upgrade() {
             ("deploy/app/all.yaml", &objects),
         ],
     );
+    let held = |spec: &str| release("held", spec) + &release("other", &format!("values: {{v: '{spec}'}}"));
+    let definition = kustomization("").replace("app,", "held,");
+    write(
+        terminal,
+        &[
+            ("deploy/root/held.yaml", &definition),
+            ("deploy/held/all.yaml", &held("")),
+        ],
+    );
+    let add = ADD_ROOT.replacen("tombolo", &format!("{old:?}"), 1);
+    terminal.run(&format!("commit all && {add} && {READY}"));
+    write(terminal, &[("deploy/held/all.yaml", &held("suspend: true"))]);
     terminal.run(&format!(
-        "commit all && {} && {READY}; kill $hub; wait $hub",
-        ADD_ROOT.replacen("tombolo", &format!("{old:?}"), 1)
+        "commit held && ! {old:?} source sync app; kill $hub; wait $hub"
     ));
     terminal.until(&format!("tombolo {up}"), &["1 clusters, all ready"]);
     terminal.until(
-        "tombolo status app",
-        &["a corrected translation waits", "integerValues"],
+        "! tombolo status app",
+        &[
+            "a corrected translation waits",
+            "integerValues",
+            "an earlier release of Tombolo held it",
+        ],
     );
-    terminal.run(READY);
+    terminal.run("kubectl wait source app.default.app --for=condition=Ready --timeout=2m");
     let revisions = "echo revisions=$(member 1 get secrets -l owner=helm -o name | wc -l)";
-    expect(terminal, revisions, "revisions=1");
+    expect(terminal, revisions, "revisions=3");
     has(terminal, 1, "cm web", "1.23456789012e+11");
     terminal.run("tombolo source sync app");
     has(terminal, 1, "cm web", "\"123456789012\"");
+    has(terminal, 1, "cm other", "suspend: true");
 }
