@@ -15,6 +15,7 @@ pub(crate) fn history(seed: u64) -> History {
         retention: generator.chance(55),
         waves: generator.chance(20),
         atomic: generator.chance(50),
+        release_options: seed % 2 == 1,
         recreate: generator.chance(30),
         kustomize: generator.chance(20),
         marked_chart: generator.chance(10).then_some(Place {

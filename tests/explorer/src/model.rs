@@ -214,6 +214,8 @@ pub(crate) struct Settings {
     /// Each application has a Rollout, over all members.
     pub(crate) waves: bool,
     pub(crate) atomic: bool,
+    /// Charts are patched, and a remediation takes the place of `atomic`.
+    pub(crate) release_options: bool,
     pub(crate) recreate: bool,
     pub(crate) kustomize: bool,
     /// The chart whose HelmChart is annotated `keep`.

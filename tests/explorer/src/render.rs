@@ -187,6 +187,16 @@ impl Renderer {
                 "createNamespace": false, "atomic": self.settings.atomic, "upgradeAtomic": self.settings.atomic,
             },
         });
+        if self.settings.release_options {
+            let patch = json!({"metadata": {"annotations": {"example.com/patched": "true"}}});
+            chart["spec"]["patches"] = json!([{"target": {}, "patch": patch.to_string(), "optional": true}]);
+        }
+        if self.settings.release_options && self.settings.atomic {
+            chart["spec"]["wait"] = json!(true);
+            for field in ["installRemediation", "upgradeRemediation"] {
+                chart["spec"][field] = json!({"retries": -1});
+            }
+        }
         if self.settings.marked_chart == Some(place) {
             chart["metadata"]["annotations"][KEEP.0] = KEEP.1.into();
         }

@@ -22,11 +22,12 @@ pub(crate) fn shrink(
         candidate.edits.remove(index);
         attempt(&mut history, candidate);
     }
-    let simplifications: [fn(&mut Settings); 7] = [
+    let simplifications: [fn(&mut Settings); 8] = [
         |it| it.waves = it.refactors,
         |it| it.approval = false,
         |it| it.retention = false,
         |it| it.atomic = false,
+        |it| it.release_options = false,
         |it| it.recreate = false,
         |it| it.kustomize = false,
         |it| it.marked_chart = None,

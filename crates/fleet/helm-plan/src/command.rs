@@ -215,15 +215,14 @@ pub fn operation(
             (is_set(options.wait_for_job()), "--wait-for-jobs"),
             (is_set(options.skip_crds()), "--skip-crds"),
             (is_set(options.disable_hooks()), "--no-hooks"),
-            // Only a root's release has these two options.
+            // Only the release of a root has this option.
             (
                 schema == Schema::Skip || spec["disableSchemaValidation"] == true,
                 "--skip-schema-validation",
             ),
-            (
-                spec["disableOpenAPIValidation"] == true,
-                "--disable-openapi-validation",
-            ),
+            // Helm would load the OpenAPI documents only to learn that the server can validate, as all since 1.27 do, and then
+            // validate nothing itself.
+            (true, "--disable-openapi-validation"),
         ]);
     }
     let mut arguments = vec![
@@ -360,8 +359,8 @@ mod tests {
         }
         assert_eq!(
             argv(Major::Four, Upgrade, &json!({"timeoutSeconds": 0})).join(" "),
-            "upgrade --namespace=shop --timeout=300s --history-max=5 --reset-values --values=- --server-side=false -- web \
-             ./chart.tgz"
+            "upgrade --namespace=shop --timeout=300s --history-max=5 --reset-values --values=- --server-side=false \
+             --disable-openapi-validation -- web ./chart.tgz"
         );
     }
 

@@ -12,6 +12,7 @@ pub(crate) fn refactorings(seed: u64, outages: bool) -> History {
         waves: true,
         kustomize: generator.chance(20),
         refactors: true,
+        release_options: seed % 2 == 1,
         outages,
         format,
         approval: generator.chance(25) && format != Format::Sources,

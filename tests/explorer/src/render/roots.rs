@@ -78,10 +78,17 @@ impl Renderer {
     }
 
     pub(super) fn helm_release(&self, place: Place) -> Value {
+        let patched = self
+            .settings
+            .release_options
+            .then_some(("example.com/patched", "true"));
         json!({
             "apiVersion": "helm.toolkit.fluxcd.io/v2", "kind": "HelmRelease",
             "metadata": {"name": self.place(place), "namespace": self.namespace(Namespace::Existing)},
-            "spec": {"interval": "10m", "chart": {"spec": {"chart": format!("./charts/{place}"), "sourceRef": repository()}}},
+            "spec": {
+                "interval": "10m", "chart": {"spec": {"chart": format!("./charts/{place}"), "sourceRef": repository()}},
+                "commonMetadata": {"annotations": Value::from_iter(patched)},
+            },
         })
     }
 

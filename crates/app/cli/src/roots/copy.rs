@@ -120,6 +120,23 @@ fn content(object: &Value) -> Value {
         .collect()
 }
 
+fn from_file(objects: &[Value], resource: &ApiResource, options: &CopyOptions) -> Result<Contents, Error> {
+    let directory = options.directory.as_deref();
+    let scope = Scope {
+        directory: directory.map(|it| it.trim_start_matches("./").trim_matches('/').to_owned()),
+        clusters: None,
+    };
+    match objects {
+        [only] if meta::kind(only) == resource.kind && only["sops"].is_null() => {
+            Ok([(scope, content(only))].into())
+        }
+        _ => Err(Error::Usage(format!(
+            "-f: expected one {} that is not encrypted",
+            resource.kind
+        ))),
+    }
+}
+
 /// `old` are the copies that the hub has.
 async fn from_clusters(
     hub: &Hub,
@@ -226,34 +243,9 @@ pub async fn copy(
         .await
         .map_err(failed())?;
     old.retain(|it| meta::annotation(it, FOR_NAME).unwrap_or(meta::name(it)) == id.name);
-    let contents = match options
-        .file
-        .as_ref()
-        .map(|it| crate::read(std::slice::from_ref(it)))
-        .transpose()?
-        .as_deref()
-    {
+    let contents = match &options.file {
+        Some(file) => from_file(&crate::read(std::slice::from_ref(file))?, &resource, options)?,
         None => from_clusters(hub, live.as_ref().unwrap_or(&planned), options, &old).await?,
-        Some([only]) if meta::kind(only) == resource.kind && only["sops"].is_null() => {
-            let directory = options
-                .directory
-                .as_deref()
-                .map(|it| it.trim_start_matches("./").trim_matches('/').to_owned());
-            [(
-                Scope {
-                    directory,
-                    clusters: None,
-                },
-                content(only),
-            )]
-            .into()
-        }
-        Some(_) => {
-            return Err(Error::Usage(format!(
-                "-f: expected one {} that is not encrypted",
-                resource.kind
-            )));
-        }
     };
     // Only a reading of all clusters supersedes the copies for directories. Two copies for one cluster would stop the root.
     let is_replaced = |it: &Value| {

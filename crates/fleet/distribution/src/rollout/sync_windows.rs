@@ -42,7 +42,7 @@ fn of_wave(rollouts: &[Arc<Value>], cluster: &Value, wave: Option<usize>) -> Opt
         .waves()
         .iter()
         .take(wave.unwrap_or(usize::MAX))
-        .last()
+        .next_back()
         .map(|it| it.windows());
     let windows = own.filter(|it| !it.is_empty()).unwrap_or(spec.windows());
     let mut gates = gates_of(rollouts, meta::name(cluster));

@@ -159,14 +159,10 @@ impl Applications {
             ..Directory::default()
         };
         for directory in self.expansion.directories.keys() {
+            let clusters = self.expansion.clusters.get(directory);
             let mut members = Members {
                 objects: Vec::from_iter(rollout.as_ref().map(|it| objects.add(it))),
-                cluster_ids: self
-                    .expansion
-                    .clusters
-                    .get(directory)
-                    .cloned()
-                    .unwrap_or_default(),
+                cluster_ids: clusters.cloned().unwrap_or_default(),
                 ..Members::default()
             };
             let (mut is_kept, mut hold) = (false, None);

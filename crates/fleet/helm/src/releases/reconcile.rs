@@ -21,6 +21,7 @@ mod takeover;
 mod testing;
 mod values;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -172,6 +173,7 @@ impl Controller<'_> {
                 origin: markers::CREATED.to_owned(),
                 skipped: Vec::new(),
                 redactor: Redactor::default(),
+                teams: Mutex::default(),
             };
             match pauses {
                 Some(pauses) => pass.observe(pauses).await,
@@ -217,6 +219,8 @@ struct Pass<'a> {
     /// What the run of this pass did not do; see [`helm_plan::skipped`].
     skipped: Vec<Value>,
     redactor: Redactor,
+    /// The Teams of the namespaces that were read since Helm last ran.
+    teams: Mutex<BTreeMap<String, Option<String>>>,
 }
 
 impl Pass<'_> {

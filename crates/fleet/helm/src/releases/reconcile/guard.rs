@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::deletions::Deletions;
 use super::leftovers::Leftovers;
-use super::{Pass, PassError};
+use super::{Pass, PassError, failed};
 use crate::admission::{Requests, Verdict, Write};
 
 /// One operation on a release, and what its admission has seen.
@@ -131,6 +131,11 @@ impl Pass<'_> {
             return Ok(Verdict::Allow);
         }
         let new = new?;
+        // Without its validation, Helm would fail only after it has applied the other objects.
+        if let Some(object) = new.objects().iter().find(|it| !it["apiVersion"].is_string()) {
+            let message = format!("{} has no apiVersion", ObjectId::from_object(object));
+            return Err(failed(fleet_api::reasons::HELM_RELEASE_FAILURE, message));
+        }
         let foreign = run
             .before
             .filter(|it| it.info.status == "deployed" && it.inputs().is_none());

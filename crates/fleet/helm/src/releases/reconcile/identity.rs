@@ -3,6 +3,7 @@
 //! A Team can edit the release Secrets in its namespaces, and Helm acts on the manifests and hooks that they store. So
 //! every release there is managed with the Team's permissions, whoever delivers it.
 
+use clock::MutexExt as _;
 use deployer::team;
 use fleet_api::releases::Release;
 use fleet_api::teams;
@@ -22,11 +23,19 @@ pub(super) struct Identity {
 }
 
 impl Pass<'_> {
+    async fn team_of(&self, namespace: &str) -> Result<Option<String>, PassError> {
+        if let Some(known) = self.teams.locked().get(namespace) {
+            return Ok(known.clone());
+        }
+        let found = team::of_namespace(&self.controller.config.member, namespace).await;
+        let found = found.map_err(PassError::Member)?;
+        self.teams.locked().insert(namespace.to_owned(), found.clone());
+        Ok(found)
+    }
+
     pub(super) async fn identity(&self, namespace: &str) -> Result<Identity, PassError> {
         let member = &self.controller.config.member;
-        let owner = team::of_namespace(member, namespace)
-            .await
-            .map_err(PassError::Member)?;
+        let owner = self.team_of(namespace).await?;
         let author = teams::of(&self.release);
         if let Some(Release {
             service_account: Some(name),

@@ -215,6 +215,7 @@ impl Pass<'_> {
             result = config.helm.execute(&job, &member, &config.env, stop) => result,
             never = Box::pin(self.admit(run, requests)) => match never {},
         };
+        self.teams = Default::default();
         if let Some((chart, _)) = content.filter(|_| result.is_err()) {
             self.mask_defaults(&helm_plan::archive::default_values(&chart.archive));
         }

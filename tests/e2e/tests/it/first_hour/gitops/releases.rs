@@ -101,6 +101,14 @@ fn patches_and_values(test: &str, helm: &str) {
     );
     has(terminal, 1, "cm web", "site: member-1");
     terminal.run("rm deploy/app/patch.yaml");
+    let incomplete = "{kind: Secret, metadata: {name: incomplete}}";
+    deliver(terminal, &[("deploy/chart/templates/bad.yaml", incomplete)]);
+    terminal.until(
+        "! tombolo status app",
+        &["Secret default/incomplete has no apiVersion"],
+    );
+    has(terminal, 1, "cm web", "site: member-1");
+    terminal.run("rm deploy/chart/templates/bad.yaml");
     deliver(terminal, &[]);
     terminal.until(
         "member 1 get cm web -o jsonpath={.data}",
@@ -229,7 +237,7 @@ fn definition(api: &str, kind: &str, name: &str, spec: &str) -> String {
 }
 
 const GIT: &str = "sourceRef: {kind: GitRepository, name: flux-system, namespace: flux-system}";
-const ADD_ROOT: &str = "tombolo source add app --url $PWD/deploy --from flux --path root --to-all";
+const ADD_ROOT: &str = "tombolo source add app --url $PWD/deploy --from flux --path cluster --to-all";
 
 fn kustomization(spec: &str) -> String {
     let spec = format!("path: ./app, prune: true, {GIT}, {spec}");
@@ -263,11 +271,11 @@ fn each_cluster_has_its_own_variables_and_a_hold_stops_only_its_dependents() {
         &[
             METADATA,
             ("deploy/chart/templates/map.yaml", MAP),
-            ("deploy/root/app.yaml", &root),
+            ("deploy/cluster/app.yaml", &root),
             ("deploy/app/all.yaml", &releases("one", "")),
         ],
     );
-    let copy = "tombolo source copy app configmap/default/vars --path root";
+    let copy = "tombolo source copy app configmap/default/vars --path cluster";
     terminal.run(&format!(
         "for n in 1 2; do member $n create cm vars --from-literal=SITE=s$n; done; commit all && {copy} && {ADD_ROOT} && {READY}"
     ));
@@ -324,7 +332,7 @@ fn a_suspended_release_stays_as_it_is() {
             METADATA,
             ("deploy/chart/templates/map.yaml", MAP),
             ("deploy/chart/templates/service.yaml", SERVICE),
-            ("deploy/root/app.yaml", &kustomization("")),
+            ("deploy/cluster/app.yaml", &kustomization("")),
             ("deploy/app/all.yaml", &all("one", false)),
         ],
     );
@@ -381,7 +389,7 @@ fn a_root_is_deleted_while_a_drop_waits() {
         &[
             METADATA,
             ("deploy/chart/templates/map.yaml", MAP),
-            ("deploy/root/all.yaml", &root),
+            ("deploy/cluster/all.yaml", &root),
             ("deploy/app/all.yaml", &(map("stays") + &release("dropped", ""))),
             ("deploy/next/all.yaml", &map("next")),
         ],
@@ -424,7 +432,7 @@ fn a_corrected_translation_waits_after_an_upgrade() {
         &[
             METADATA,
             ("deploy/chart/templates/map.yaml", MAP),
-            ("deploy/root/app.yaml", &kustomization("")),
+            ("deploy/cluster/app.yaml", &kustomization("")),
             ("deploy/app/all.yaml", &objects),
         ],
     );
@@ -433,7 +441,7 @@ fn a_corrected_translation_waits_after_an_upgrade() {
     write(
         terminal,
         &[
-            ("deploy/root/held.yaml", &definition),
+            ("deploy/cluster/held.yaml", &definition),
             ("deploy/held/all.yaml", &held("")),
         ],
     );
