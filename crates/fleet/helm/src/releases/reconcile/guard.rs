@@ -106,6 +106,12 @@ impl Pass<'_> {
             let verdict = match write {
                 Write::Revision(secret) => self.admit_revision(run, secret).await,
                 Write::Delete(live) => self.admit_deletion(run, &live).await,
+                // Helm reads each new object before it changes anything.
+                Write::Update(path) if path.starts_with("/api/") && !path.starts_with("/api/v1") => {
+                    let name = path.rsplit('/').next().unwrap_or_default();
+                    let message = format!("the chart's object {name:?} has no apiVersion");
+                    Err(failed(fleet_api::reasons::HELM_RELEASE_FAILURE, message))
+                }
                 Write::Update(path) => self.admit_update(run, &path).await,
                 Write::Unscale(path) => Ok(self.admit_unscaling(run, &path).await),
             };
@@ -131,11 +137,6 @@ impl Pass<'_> {
             return Ok(Verdict::Allow);
         }
         let new = new?;
-        // Without its validation, Helm would fail only after it has applied the other objects.
-        if let Some(object) = new.objects().iter().find(|it| !it["apiVersion"].is_string()) {
-            let message = format!("{} has no apiVersion", ObjectId::from_object(object));
-            return Err(failed(fleet_api::reasons::HELM_RELEASE_FAILURE, message));
-        }
         let foreign = run
             .before
             .filter(|it| it.info.status == "deployed" && it.inputs().is_none());

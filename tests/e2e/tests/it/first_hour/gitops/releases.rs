@@ -103,10 +103,7 @@ fn patches_and_values(test: &str, helm: &str) {
     terminal.run("rm deploy/app/patch.yaml");
     let incomplete = "{kind: Secret, metadata: {name: incomplete}}";
     deliver(terminal, &[("deploy/chart/templates/bad.yaml", incomplete)]);
-    terminal.until(
-        "! tombolo status app",
-        &["Secret default/incomplete has no apiVersion"],
-    );
+    terminal.until("! tombolo status app", &["\"incomplete\" has no apiVersion"]);
     has(terminal, 1, "cm web", "site: member-1");
     terminal.run("rm deploy/chart/templates/bad.yaml");
     deliver(terminal, &[]);
