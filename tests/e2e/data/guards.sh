@@ -68,6 +68,7 @@ deliver_as_tenant() {
     for name in lookup hook uninstall; do
         kustomization "$name" >"repo/cluster/$name.yaml" && mkdir "repo/$name"
         document "{apiVersion: helm.toolkit.fluxcd.io/v2, kind: HelmRelease, metadata: {name: $name, namespace: tenant}, spec: {interval: 1h,
+  install: {strategy: {name: RetryOnFailure}},
   serviceAccountName: deployer, chart: {spec: {chart: ./charts/$name, sourceRef: {kind: GitRepository, name: flux-system, namespace: flux-system}}}}}" \
             >"repo/$name/release.yaml"
     done
