@@ -14,6 +14,7 @@ use serde_json::Value;
 pub use distribution::revision::ObjectChange;
 
 pub(crate) use self::content::{applied_digest, get_all};
+pub(crate) use self::log::contents_since;
 pub use self::log::{revision_changes, revision_log};
 pub(crate) use self::record::{Recorder, current_user, observe};
 pub use self::undo::{Undone, preview_undo, undo, undo_target};

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use fleet_api::apps::Manifest;
 use fleet_api::attachments::{self, DIRECTORIES_PREFIX};
 use fleet_api::chart_archive::{self, Archives};
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::Digest;
 use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE};
 use fleet_api::resolver::Resolver;
@@ -309,16 +308,7 @@ impl Loaded {
                 .or_else(earlier)
                 .ok_or(NOT_BUILT)?
         } else {
-            let (prefix, id) = (
-                variants::of_copies(&path, ""),
-                ManagedCluster::view(cluster).spec().cluster_id(),
-            );
-            let mut own = self
-                .directories
-                .range(prefix.clone()..)
-                .take_while(|it| it.0.starts_with(&prefix));
-            let found = own
-                .find(|it| it.1.cluster_ids.contains(id))
+            let found = variants::find_of_copies(&self.directories, &path, cluster, |it| &it.cluster_ids)
                 .or(self.directories.get_key_value(&path));
             found.ok_or_else(|| format!("the directory {path} does not exist in this revision"))?
         };

@@ -5,6 +5,7 @@
 
 pub mod generated;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::clusters::ManagedCluster;
@@ -148,6 +149,22 @@ impl Settings {
 /// Returns the name of a root's directory as it is built with some clusters' own copies, which `id` identifies.
 pub fn of_copies(directory: &str, id: &str) -> String {
     format!("{directory}{SEPARATOR}{id}")
+}
+
+/// Returns the entry of a directory that is built with a ManagedCluster's own copies. `ids` gives the clusters of an entry.
+pub fn find_of_copies<'a, T>(
+    all: &'a BTreeMap<String, T>,
+    directory: &str,
+    cluster: &Value,
+    ids: impl Fn(&T) -> &BTreeSet<String>,
+) -> Option<(&'a String, &'a T)> {
+    let (prefix, id) = (
+        of_copies(directory, ""),
+        ManagedCluster::view(cluster).spec().cluster_id(),
+    );
+    all.range(prefix.clone()..)
+        .take_while(|it| it.0.starts_with(&prefix))
+        .find(|it| ids(it.1).contains(id))
 }
 
 /// Returns the directory in a name of [`of_copies`], or else the name.

@@ -23,6 +23,8 @@ pub const FOR_CLUSTERS: &str = "apps.tombolo.io/for-clusters";
 /// The version of the translation of definitions. Raise it when the same commit gives other objects: applications then take
 /// those only with their next change.
 pub const TRANSLATION: i32 = 1;
+/// On the Source of an application: the [`TRANSLATION`] that created it.
+pub const FIRST_TRANSLATION: &str = "apps.tombolo.io/first-translation";
 /// On an object: `true` if it is delivered only to the members that serve its kind.
 pub const IF_SERVED: &str = "apps.tombolo.io/if-served";
 /// How long a root's applications retain data, unless it has a period.

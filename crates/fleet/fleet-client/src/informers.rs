@@ -7,10 +7,14 @@ use std::time::Duration;
 
 use clock::MutexExt as _;
 use distribution::ordering::dependencies;
+use distribution::revision::{self, Content, Snapshot};
 use fleet_api::apps::{MANIFESTS, SUBSCRIPTIONS};
 use fleet_api::feed::Feed;
+use fleet_api::kubernetes::SECRETS;
+use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_api::overrides::OVERRIDES;
 use fleet_api::resolver::Resolver;
+use fleet_api::revisions::REVISIONS;
 use fleet_api::rollouts::{ROLLOUTS, Rollout};
 use fleet_api::teams::Bounds;
 use k8s_client::controller::Index;
@@ -32,6 +36,8 @@ pub struct Informers {
     pub subscriptions: Cache,
     /// Overrides and Rollouts.
     settings: [Cache; 2],
+    /// SubscriptionRevisions, and the Secrets with their content.
+    history: [Cache; 2],
     /// Subscriptions by the objects that they deliver or were applied with.
     users: Index<String, ()>,
     /// Manifests by their template.
@@ -57,6 +63,7 @@ impl Informers {
                 Feed::from_template(it).iter().map(Feed::identity_text).collect()
             }),
             settings: [&OVERRIDES, &ROLLOUTS].map(informer),
+            history: [&REVISIONS, &SECRETS].map(informer),
             discovery: Mutex::default(),
             subscriptions,
             sources,
@@ -83,6 +90,26 @@ impl Informers {
         own.next()
             .filter(|_| own.next().is_none())
             .map(|it| hub::shadow::to_object(it))
+    }
+
+    /// Returns those of a Subscription's revisions from `oldest` on that can be read, newest first.
+    pub fn contents_since(&self, subscription: &Value, oldest: u64) -> Vec<Content> {
+        let [records, secrets] = &self.history;
+        let mut own = records.list_namespace(meta::namespace(subscription));
+        own.retain(|it| meta::label(it, SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
+        let namespace = secrets.keys().pop().map(|it| it.namespace);
+        let load = |entry: &revision::Entry| {
+            let loaded = Snapshot::load(&entry.spec, subscription, &|it| {
+                secrets.get(namespace.as_deref(), it)
+            });
+            Some(loaded.ok()?.content)
+        };
+        let all = revision::history(&own, &[]);
+        all.iter()
+            .rev()
+            .take_while(|it| it.spec.number >= oldest)
+            .filter_map(load)
+            .collect()
     }
 
     /// Waits until all Subscriptions are cached as of this one's last write. Returns `false` if that takes too long.

@@ -93,7 +93,11 @@ impl<'a> Preview<'a> {
             // A Subscription's owner reference needs one.
             meta::set_text(&mut source, "uid", meta::uid(live.map_or(root, |it| &it.0)));
             let application = Application::new(hub, &source);
-            let build = all.build(name, &application.directories().await?);
+            let (stored, mut given) = (application.directories().await?, Vec::new());
+            for giver in all.givers(name, &stored) {
+                given.extend(Application::new(hub, giver).recent_directories().await?);
+            }
+            let build = all.build(name, &stored, &given);
             build
                 .directory
                 .warnings

@@ -30,6 +30,28 @@ pub async fn revision_log(hub: &Hub, subscription: &Value) -> Result<Vec<Revisio
     Ok(log)
 }
 
+/// Reads a Subscription's revisions from `oldest` on, newest first.
+pub(crate) async fn contents_since(
+    hub: &Hub,
+    subscription: &Value,
+    oldest: u64,
+) -> Result<Vec<Content>, Error> {
+    // A Source's ServiceAccount may not read revisions.
+    if let Some(informers) = hub.informers() {
+        return Ok(informers.contents_since(subscription, oldest));
+    }
+    let mut all = Vec::new();
+    for entry in history(hub, subscription)
+        .await?
+        .iter()
+        .rev()
+        .take_while(|it| it.spec.number >= oldest)
+    {
+        all.push(content(hub, subscription, entry).await?);
+    }
+    Ok(all)
+}
+
 /// Overrides that only the earlier revision has recorded are not taken for removed.
 fn compare(before: &Content, after: &Content) -> Vec<ObjectChange> {
     changes(before, &after.completed(before))

@@ -324,6 +324,26 @@ impl Application<'_> {
         Ok(Directories::from_templates(&templates).unwrap_or_default())
     }
 
+    /// Returns the variants that the hub has, followed by those of the earlier revisions whose drops still wait.
+    ///
+    /// # Errors
+    /// If the hub cannot be read.
+    pub async fn recent_directories(&self) -> Result<Vec<Directories>, Error> {
+        // In this order, because a drop is recorded before its objects go.
+        let mut all = vec![self.directories().await?];
+        let live = self.subscription().await?.unwrap_or_default();
+        let drops = fleet_api::drops::of(&live);
+        if let Some(oldest) = drops.iter().map(|it| it.revision.unwrap_or(0)).min() {
+            let contents = crate::history::contents_since(&self.hub, &live, oldest).await?;
+            all.extend(
+                contents
+                    .iter()
+                    .filter_map(|it| Directories::from_templates(&it.templates)),
+            );
+        }
+        Ok(all)
+    }
+
     /// Resolves every distinct object, and dry-runs those that fewer than `limit` directories have.
     async fn check(
         &self,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use application::source::Difference;
 use fleet_api::revisions::Commit;
-use fleet_api::roots::TRANSLATION;
+use fleet_api::roots::{FIRST_TRANSLATION, TRANSLATION};
 use fleet_api::sources::{Correction, FETCH, FORCE, SYNCED, Source, Spec};
 use machinery::{conditions, meta};
 use serde_json::Value;
@@ -232,7 +232,7 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     if let Some(step) = applied.and_then(|it| snapshot.without_apply(it, &revision)) {
         return step;
     }
-    if applied.is_some_and(|it| snapshot.was_held_before_upgrade(it)) {
+    if !is_forced && snapshot.was_held_before_upgrade() {
         let name = meta::name(source);
         let message =
             format!("an earlier release of Tombolo held it; deliver it with `tombolo source sync {name}`");
@@ -299,10 +299,14 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Returns whether a hold may have ended only because the translation has changed, and no sync is requested.
-    fn was_held_before_upgrade(&self, applied: &AppliedCommit) -> bool {
+    fn was_held_before_upgrade(&self) -> bool {
+        let translation = match &self.applied {
+            Some(applied) => applied.translation,
+            None => meta::annotation(self.source, FIRST_TRANSLATION).and_then(|it| it.parse().ok()),
+        };
         let synced = conditions::condition(self.source, SYNCED);
         Source::view(self.source).root().is_some()
-            && applied.translation < Some(TRANSLATION)
+            && translation < Some(TRANSLATION)
             && synced.is_some_and(|it| it["reason"] == "Held")
             && !self.is_sync_requested()
     }

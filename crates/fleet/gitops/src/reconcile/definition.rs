@@ -92,13 +92,17 @@ impl Pass<'_> {
         published: &Published,
         snapshot: &mut Snapshot<'_>,
     ) -> Result<(), Stop> {
-        let mut stored = self.application()?.directories().await?;
+        let (all, name) = (&published.applications, &self.key.name);
+        let (mut stored, mut given) = (self.application()?.directories().await?, Vec::new());
         if plan::is_forced(self.source) {
             stored.archives.clear();
+        } else {
+            for giver in all.givers(name, &stored) {
+                given.extend(self.reconciler.application(giver)?.recent_directories().await?);
+            }
         }
-        let (all, name) = (&published.applications, &self.key.name);
         let (build, known) = (
-            self.build.insert(all.build(name, &stored)),
+            self.build.insert(all.build(name, &stored, &given)),
             all.summary(name).warnings.len(),
         );
         if snapshot.is_corrected() {

@@ -12,7 +12,7 @@ use fleet_api::apps::Subscription;
 use fleet_api::entry::Digest;
 use fleet_api::kstatus::Health;
 use fleet_api::rollouts::ClusterGate;
-use fleet_api::roots::{RETENTION, ROOT, variant_path};
+use fleet_api::roots::{FIRST_TRANSLATION, RETENTION, ROOT, TRANSLATION, variant_path};
 use fleet_api::sources::{Definition, SOURCES, SYNCED, Source, SourceFormat};
 use fleet_api::{drops, retention};
 use machinery::selector::LabelSelector;
@@ -20,7 +20,7 @@ use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use super::selector::narrow;
-use super::{Expansion, default_project, record};
+use super::{Expansion, default_project, record, releases};
 
 /// What the hub has of an application.
 #[derive(Default)]
@@ -82,6 +82,7 @@ pub struct Applications {
     pub problems: Vec<String>,
     /// See [`default_project::definers`].
     definers: Vec<String>,
+    pub(super) chart_owners: releases::Owners,
 }
 
 /// The ManagedClusters by their directories.
@@ -134,6 +135,7 @@ impl Applications {
             planned: BTreeMap::new(),
             finished: Vec::new(),
             definers: default_project::definers(&expansion, live),
+            chart_owners: releases::owners(live),
             problems,
         };
         // A relabel may give a cluster applications that did not exist.
@@ -343,6 +345,10 @@ impl Applications {
             &definition,
             &narrow(&self.root, &selected, clusters.values().flatten().copied()),
         );
+        let current = live.source.is_null().then(|| TRANSLATION.to_string());
+        if let Some(first) = meta::annotation(&live.source, FIRST_TRANSLATION).or(current.as_deref()) {
+            meta::set_annotation(&mut source, FIRST_TRANSLATION, first);
+        }
         let mut rules = Source::view(&self.root)
             .spec()
             .health_check_exprs()

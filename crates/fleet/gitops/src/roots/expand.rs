@@ -10,7 +10,6 @@ use adoption::{Application, Built, Fingerprint, Id, Inputs, Interner, Object, Re
 use clock::MutexExt as _;
 use distribution::cluster_path::ClusterPath;
 use distribution::variants;
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::sources::{Source, SourceFormat};
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::Value;
@@ -46,15 +45,7 @@ pub struct Expansion {
 impl Expansion {
     /// Returns the key in [`Self::directories`] of a ManagedCluster whose path names this directory.
     pub fn variant(&self, directory: String, cluster: &Value) -> String {
-        let (prefix, id) = (
-            variants::of_copies(&directory, ""),
-            ManagedCluster::view(cluster).spec().cluster_id(),
-        );
-        let mut own = self
-            .clusters
-            .range(prefix.clone()..)
-            .take_while(|it| it.0.starts_with(&prefix));
-        own.find(|it| it.1.contains(id))
+        variants::find_of_copies(&self.clusters, &directory, cluster, |it| it)
             .map_or(directory, |it| it.0.clone())
     }
 

@@ -1,20 +1,21 @@
 //! What the releases of an application take from its stored variants. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use adoption::Object;
 use application::source::Directory;
 use distribution::directories::{self, Directories};
 use distribution::variants::without_copies;
 use fleet_api::apps::HelmChart;
-use fleet_api::chart_archive;
 use fleet_api::feed::Feed;
 use fleet_api::releases::{self, Release};
+use fleet_api::{chart_archive, drops};
 use machinery::meta;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
-use super::applications::add_new;
+use super::applications::{Applications, Live, add_new};
 
 const MAX_NAMED_FIELDS: usize = 6;
 
@@ -29,11 +30,70 @@ fn objects<'a>(stored: &'a Directories, directory: &'a str) -> impl Iterator<Ite
         .filter_map(|it| stored.objects.get(*it))
 }
 
+/// The Sources that have each HelmChart, or have dropped it and still wait. `None` stands for a drop that lists no objects.
+pub(super) type Owners = BTreeMap<Option<Feed>, Vec<Arc<Value>>>;
+
+pub(super) fn owners(live: &BTreeMap<String, Live>) -> Owners {
+    let mut all = Owners::new();
+    for Live { source, subscription } in live.values() {
+        let dropped = drops::of(subscription).into_iter().map(|it| it.objects);
+        for feeds in dropped.chain([Some(Feed::all_from_spec(subscription))]) {
+            let charts = feeds.map_or(vec![None], |it| {
+                it.into_iter().filter(Feed::is_chart).map(Some).collect()
+            });
+            for chart in charts {
+                all.entry(chart).or_default().push(Arc::clone(source));
+            }
+        }
+    }
+    all
+}
+
+impl Applications {
+    /// Returns the other Sources from which a release may move to an application, and whose archive it would then keep.
+    pub fn givers<'a>(&'a self, name: &'a str, stored: &Directories) -> Vec<&'a Value> {
+        let mut all = BTreeMap::new();
+        for (directory, application) in self.variants(name) {
+            let arriving = application
+                .content
+                .parts
+                .iter()
+                .flat_map(|it| &it.objects)
+                .filter(|it| {
+                    Release::of(it).is_some_and(|it| it.versioned_source.is_some() || it.is_stopped())
+                })
+                .map(|it| Feed::from_object(it))
+                .filter(|feed| objects(stored, directory).all(|it| it.feed != *feed));
+            let owners = arriving
+                .flat_map(|it| [Some(it), None])
+                .filter_map(|it| self.chart_owners.get(&it));
+            all.extend(owners.flatten().map(|it| (meta::name(it), &**it)));
+        }
+        all.remove(name);
+        all.into_values().collect()
+    }
+}
+
+/// Returns the HelmChart that a directory had, from the first of `stored` with one. If none knows the directory, it may have
+/// been renamed.
+fn earlier<'a>(
+    stored: &[&'a Directories],
+    directory: &'a str,
+    feed: &Feed,
+) -> Option<(&'a Value, &'a Directories)> {
+    let mut names = stored.iter().flat_map(|it| it.directories.keys());
+    let is_known = names.any(|it| without_copies(it) == without_copies(directory));
+    stored.iter().find_map(|stored| {
+        let mut all = objects(stored, directory).chain(stored.objects.iter().filter(|_| !is_known));
+        Some((all.find(|it| it.feed == *feed)?.content.as_ref()?, *stored))
+    })
+}
+
 /// Returns a HelmChart with the archive that it had before, if its files have changed and its version has not. Flux releases
 /// such an edit only with `reconcileStrategy: Revision`. A stopped release remembers its archive for the same reason.
 pub(super) fn released(
     chart: &Value,
-    stored: &Directories,
+    stored: &[&Directories],
     directory: &str,
     build: &mut Directory,
 ) -> Option<Object> {
@@ -46,10 +106,8 @@ pub(super) fn released(
         ))
     };
     let (mut release, feed) = (Release::of(chart)?, Feed::from_object(chart));
-    let (earlier, digest) = objects(stored, directory)
-        .filter(|it| it.feed == feed)
-        .filter_map(|it| it.content.as_ref())
-        .find_map(|it| Some((identity(it)?, chart_archive::archive_of(it)?)))?;
+    let (earlier, stored) = earlier(stored, directory, &feed)?;
+    let (earlier, digest) = (identity(earlier)?, chart_archive::archive_of(earlier)?);
     let (archive, mut released) = (stored.archives.get(&digest)?, chart.clone());
     if release.is_stopped() {
         release.versioned_source = Some(earlier.0);

@@ -226,7 +226,7 @@ async fn the_flags_of_flux_apply_and_its_controllers_are_not_delivered() {
             .as_deref(),
         Some("shop/tenant")
     );
-    let top = all.build("r.flux-system", &Directories::default()).directory;
+    let top = all.build("r.flux-system", &Directories::default(), &[]).directory;
     assert_eq!((top.objects.len(), top.skipped.len()), (0, 1));
     let all = Hub::default()
         .plan(&[("c/a", ks("flux", "path: flux")), ("flux", controller)])
@@ -256,7 +256,7 @@ async fn a_commit_changes_only_the_applications_that_read_it() {
         .filter(|it| it.1.digest != before.planned[it.0].digest);
     assert_eq!(Vec::from_iter(changed.map(|it| it.0)), ["r.vars", "r.x"]);
     assert_eq!(
-        after.build("r.x", &Directories::default()).directory.objects[0]["data"]["V"],
+        after.build("r.x", &Directories::default(), &[]).directory.objects[0]["data"]["V"],
         "two"
     );
     assert!(std::ptr::eq(before.parts("r.z")[0], after.parts("r.z")[0]));
@@ -347,7 +347,7 @@ async fn a_definition_that_leaves_is_deleted_only_if_flux_would() {
         let outcome = match (
             &all.planned["r.x"].holds[..],
             is_finished,
-            &all.build("r.x", &stored).directory.per_cluster.unwrap()["c/a"],
+            &all.build("r.x", &stored, &[]).directory.per_cluster.unwrap()["c/a"],
         ) {
             ([], true, Ok(it)) if it.objects.is_empty() => ["deleted", "kept"][it.skipped.len()],
             ([_], false, Err(_)) => "held",
@@ -412,7 +412,7 @@ async fn a_mark_that_no_cluster_has_seen_keeps_only_what_it_was_for() {
             },
         );
         let all = hub.plan(&[("c/a", ks(last, "")), ("c/b", ks(last, ""))]).await;
-        let variants = all.build("r.x", &stored).directory.per_cluster.unwrap();
+        let variants = all.build("r.x", &stored, &[]).directory.per_cluster.unwrap();
         assert_eq!(
             Vec::from_iter(variants.values().flatten().map(|it| it.skipped.len())),
             expected,
@@ -428,7 +428,7 @@ async fn an_object_that_is_removed_as_pruning_begins_is_named() {
         let stored = json!({"path": "", "objects": [{"feed": {"apiVersion": "v1", "kind": "Secret", "name": "s"}}],
             "directories": {"c/a": {"objects": [0], "terms": 0}}, "terms": [{"keeps": keeps}]});
         let warnings = all
-            .build("r.x", &serde_json::from_value(stored).unwrap())
+            .build("r.x", &serde_json::from_value(stored).unwrap(), &[])
             .directory
             .warnings;
         assert_eq!(

@@ -148,8 +148,9 @@ impl Applications {
         Some(json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": metadata, "spec": spec}).into())
     }
 
-    /// Returns what a planned application applies. `stored` is what the hub has of it.
-    pub fn build(&self, name: &str, stored: &Directories) -> Build {
+    /// Returns what a planned application applies. `stored` is what the hub has of it, and `given` of its [givers](Self::givers).
+    pub fn build(&self, name: &str, stored: &Directories, given: &[Directories]) -> Build {
+        let earlier = Vec::from_iter([stored].into_iter().chain(given));
         let (planned, rollout) = (&self.planned[name], self.rollout(name));
         let (mut objects, mut skipped, mut results) =
             (Distinct::default(), Distinct::default(), BTreeMap::new());
@@ -175,7 +176,7 @@ impl Applications {
                 Presence::Defined(application) => {
                     for part in &application.content.parts {
                         for object in &part.objects {
-                            let released = releases::released(object, stored, directory, &mut all);
+                            let released = releases::released(object, &earlier, directory, &mut all);
                             members
                                 .objects
                                 .push(objects.add(released.as_ref().unwrap_or(object)));

@@ -98,7 +98,7 @@ fn outcome(all: &Applications) -> String {
         return "held".to_owned();
     }
     let built = all
-        .build("r.x", &serde_json::from_value(stored).unwrap())
+        .build("r.x", &serde_json::from_value(stored).unwrap(), &[])
         .directory;
     let describe = |cluster: &String| {
         let own = built.per_cluster.as_ref().unwrap()[cluster].as_ref().unwrap();

@@ -362,10 +362,30 @@ fn a_suspended_release_stays_as_it_is() {
     terminal.until("kubectl get desc -A -o yaml", &["suspended by a later revision"]);
 
     deliver(terminal, &[("deploy/app/all.yaml", &all("three", false))]);
-    terminal.until(
-        "member 1 get cm healthy -o jsonpath={.data}",
-        &["{\"v\":\"three\"}"],
+    let data = "member 1 get cm healthy -o jsonpath={.data}";
+    terminal.until(data, &["{\"v\":\"three\"}"]);
+
+    // Nor does a move release the edit. The receivers apply the commit before and after the giver, as dependsOn orders them.
+    let healthy = |value: &str| release("healthy", &format!("values: {{v: {value}}}"));
+    let other = |spec: &str| kustomization(spec).replace("app,", "other,");
+    let keep = "{apiVersion: v1, kind: ConfigMap, metadata: {name: keep, namespace: default}}\n";
+    deliver(
+        terminal,
+        &[
+            ("deploy/cluster/other.yaml", &other("dependsOn: [{name: app}]")),
+            ("deploy/app/all.yaml", keep),
+            ("deploy/other/all.yaml", &healthy("four")),
+        ],
     );
+    terminal.until(data, &["{\"v\":\"four\"}"]);
+    deliver(
+        terminal,
+        &[
+            ("deploy/app/all.yaml", &(keep.to_owned() + &healthy("five"))),
+            ("deploy/other/all.yaml", &keep.replace("keep", "rest")),
+        ],
+    );
+    terminal.until(data, &["{\"v\":\"five\"}"]);
 }
 
 #[test]
@@ -444,7 +464,20 @@ fn a_corrected_translation_waits_after_an_upgrade() {
     );
     let add = ADD_ROOT.replacen("tombolo", &format!("{old:?}"), 1);
     terminal.run(&format!("commit all && {add} && {READY}"));
-    write(terminal, &[("deploy/held/all.yaml", &held("suspend: true"))]);
+    write(
+        terminal,
+        &[
+            ("deploy/held/all.yaml", &held("suspend: true")),
+            (
+                "deploy/cluster/new.yaml",
+                &kustomization("").replace("app,", "new,"),
+            ),
+            (
+                "deploy/new/all.yaml",
+                &release("new", "test: {enable: true}, values: {v: first}"),
+            ),
+        ],
+    );
     terminal.run(&format!(
         "commit held && ! {old:?} source sync app; kill $hub; wait $hub"
     ));
@@ -457,6 +490,10 @@ fn a_corrected_translation_waits_after_an_upgrade() {
             "an earlier release of Tombolo held it",
         ],
     );
+    terminal.until(
+        "! tombolo status app.default.new",
+        &["an earlier release of Tombolo held it"],
+    );
     terminal.run("kubectl wait source app.default.app --for=condition=Ready --timeout=2m");
     let revisions = "echo revisions=$(member 1 get secrets -l owner=helm -o name | wc -l)";
     expect(terminal, revisions, "revisions=3");
@@ -464,4 +501,5 @@ fn a_corrected_translation_waits_after_an_upgrade() {
     terminal.run("tombolo source sync app");
     has(terminal, 1, "cm web", "\"123456789012\"");
     has(terminal, 1, "cm other", "suspend: true");
+    has(terminal, 1, "cm new", "v: first");
 }
