@@ -193,12 +193,12 @@ fn copies_follow_the_directories(terminal: &mut Terminal) {
         (format!("! {copy}"), "store an empty copy with --optional"),
         (format!("{copy} --optional"), "copied for all directories"),
         (
-            format!("staging create configmap vars --from-literal=a=b && ! {copy} --path shared"),
-            "share the directory shared",
+            format!("staging create configmap vars --from-literal=a=b && {copy} --path shared"),
+            "copied for 1 cluster(s)",
         ),
         (
             format!("{copy} --path clusters/{{{{.cluster.name}}}}"),
-            "the clusters of clusters/production lack",
+            "the clusters production lack",
         ),
         (
             "kubectl get configmaps -l apps.tombolo.io/root -o jsonpath='<{range .items[*]}{.data};{end}>'"
