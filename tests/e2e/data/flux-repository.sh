@@ -42,7 +42,7 @@ object apiextensions.k8s.io/v1 CustomResourceDefinition 'name: tiers.example.com
   versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}' >charts/db/crds/tiers.yaml
 
 # No Kustomization has this directory yet. Only Flux can deliver it.
-object helm.toolkit.fluxcd.io/v2 HelmRelease 'name: extra, namespace: flux-system' 'spec: {interval: 1h, postRenderers: [{kustomize: {images: [{name: a, newTag: b}]}}],
+object helm.toolkit.fluxcd.io/v2 HelmRelease 'name: extra, namespace: flux-system' 'spec: {interval: 1h, upgrade: {preserveValues: true},
   chart: {spec: {chart: ./charts/extra, sourceRef: {kind: GitRepository, name: flux-system}}}}' >extra/release.yaml
 printf 'apiVersion: v2\nname: extra\nversion: 1.0.0\n' >charts/extra/Chart.yaml
 object v1 ConfigMap 'name: extra' >charts/extra/templates/all.yaml

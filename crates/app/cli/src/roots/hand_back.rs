@@ -218,7 +218,9 @@ fn lag<'a>(source: &'a Value, subscription: &Value, commit: &str) -> Option<&'a 
         _ if Pause::of_subscription(subscription).next().is_some() => return Some("it is paused"),
         Health::Ready => true,
         Health::Stalled => {
-            ready["reason"] == NOT_AVAILABLE && condition(subscription, APPLIED)["status"] == "True"
+            // With a held release, the rest of the commit is applied.
+            [NOT_AVAILABLE, "Held"].contains(&text(&ready["reason"]))
+                && condition(subscription, APPLIED)["status"] == "True"
         }
         Health::Reconciling => false,
     };

@@ -137,8 +137,8 @@ fn a_takeover_and_going_back_replace_nothing() {
         "sed -i /approval/d waves.yaml && tombolo source set platform --rollout waves.yaml && {READY}"
     ));
 
-    // An application that was never delivered is no obstacle.
-    terminal.run("kustomization extra 'path: ./extra' >> deploy/clusters/staging/all.yaml && push 'Add a post-renderer'");
+    // A held release is no obstacle.
+    terminal.run("kustomization extra 'path: ./extra' >> deploy/clusters/staging/all.yaml && push 'Add a release that holds'");
     expect(terminal, "! tombolo source sync platform", "1 Held");
     // It is interrupted after suspending the root, and again while the clusters release the objects.
     terminal.until(
