@@ -38,18 +38,16 @@ pub fn is_guarded(live: &Value) -> bool {
     meta::annotation(live, GUARDED).is_some()
 }
 
-/// Returns whether Tombolo delivered an object and gave it up, and neither Flux nor Argo CD has marked it. The caller
-/// checks that no release lists it.
-pub fn is_released(live: &Value) -> bool {
+/// Returns whether Tombolo delivered an object and gave it up, and neither Flux nor Argo CD has marked it. Under a root that
+/// `replaces_flux`, Flux is stopped and its marks are the root's. The caller checks that no release lists the object.
+pub fn is_released(live: &Value, replaces_flux: bool) -> bool {
     let has = |key| meta::annotation(live, key).or(meta::label(live, key)).is_some();
     let mut managers = items(&live["metadata"]["managedFields"]).map(|it| &it["manager"]);
-    let foreign = [
-        OWNED_BY_DESCRIPTION,
-        "argocd.argoproj.io/tracking-id",
-        "helm.toolkit.fluxcd.io/name",
-        "kustomize.toolkit.fluxcd.io/name",
-    ];
-    !foreign.into_iter().any(has)
+    let of_flux = ["helm.toolkit.fluxcd.io/name", "kustomize.toolkit.fluxcd.io/name"];
+    ![OWNED_BY_DESCRIPTION, "argocd.argoproj.io/tracking-id"]
+        .into_iter()
+        .any(has)
+        && (replaces_flux || !of_flux.into_iter().any(has))
         && ([GUARDED, RELEASED, ORIGIN, KEEP].into_iter().any(has)
             || managers.any(|it| it == fleet_api::names::FIELD_MANAGER))
 }
@@ -147,8 +145,10 @@ mod tests {
             (json!({"managedFields": [{"manager": "helm"}]}), false),
         ] {
             let live = json!({"metadata": metadata});
-            assert_eq!(is_released(&live), expected, "{live}");
+            assert_eq!(is_released(&live, false), expected, "{live}");
         }
+        let of_root = json!({"metadata": {"labels": {"kustomize.toolkit.fluxcd.io/name": "a"}, "annotations": {KEEP: "true"}}});
+        assert!(is_released(&of_root, true) && !is_released(&of_root, false));
     }
 
     #[test]

@@ -20,6 +20,8 @@ use super::{Pass, PassError, failed};
 
 /// The number of objects read concurrently.
 const CONCURRENCY: usize = 8;
+/// Ends the inputs of a release that has lost an object to another.
+const MOVED: &str = ".moved";
 
 /// Whether a release may have an object of another owner.
 pub(super) enum Claim {
@@ -42,8 +44,21 @@ impl Pass<'_> {
         earlier: &[ObjectId],
     ) -> Result<Option<PassError>, PassError> {
         let (target, member) = (run.target, self.identity(&run.target.namespace).await?.deploying);
-        let mut added = new.objects();
-        added.retain(|it| !lists(base, &ObjectId::from_object(it)));
+        let (own, added): (Vec<_>, Vec<_>) = new
+            .objects()
+            .into_iter()
+            .partition(|it| lists(base, &ObjectId::from_object(it)));
+        // Helm takes back what the release has lost, and then the other release has lost it.
+        let has_lost = run
+            .before
+            .and_then(StoredRevision::inputs)
+            .is_some_and(|it| it.ends_with(MOVED));
+        for object in own.iter().filter(|_| has_lost) {
+            let live = self.get(&member, object).await?.unwrap_or_default();
+            if let Some(other) = ownership::release_of(&live).filter(|it| it != target) {
+                self.invalidate(&other, &ObjectId::from_object(&live)).await?;
+            }
+        }
         let reads = Vec::from_iter(added.iter().map(|it| self.get(&member, it).boxed()));
         let found: Vec<_> = futures::stream::iter(reads)
             .buffered(CONCURRENCY)
@@ -122,17 +137,16 @@ impl Pass<'_> {
 
     /// Makes a release that loses an object due for an upgrade, which takes the object back if the release returns.
     async fn invalidate(&self, other: &Target, id: &ObjectId) -> Result<(), PassError> {
-        const SUFFIX: &str = ".moved";
         let stored = self.read(other).await?.filter(|it| lists(&ids([it]), id));
         let Some((stored, inputs)) = stored
             .as_ref()
             .and_then(|it| Some((it, it.inputs()?)))
-            .filter(|it| !it.1.ends_with(SUFFIX))
+            .filter(|it| !it.1.ends_with(MOVED))
         else {
             return Ok(());
         };
         let mut secret = stored.secret.clone();
-        meta::set_annotation(&mut secret, RELEASE_INPUTS, &format!("{inputs}{SUFFIX}"));
+        meta::set_annotation(&mut secret, RELEASE_INPUTS, &format!("{inputs}{MOVED}"));
         self.write(&secret).await
     }
 
@@ -190,11 +204,13 @@ impl Pass<'_> {
             }
             owner = format!("release {other}");
         }
-        Ok(if ownership::is_released(live) {
-            Claim::Granted(ADOPTED.to_owned())
-        } else {
-            Claim::Denied(owner)
-        })
+        Ok(
+            if ownership::is_released(live, Release::of(&self.release).is_some()) {
+                Claim::Granted(ADOPTED.to_owned())
+            } else {
+                Claim::Denied(owner)
+            },
+        )
     }
 
     async fn has_peer_dropped(&self, peer: &str, own: &str, release: &Target) -> Result<bool, PassError> {

@@ -286,6 +286,55 @@ fn an_object_that_is_taken_during_the_upgrade_that_drops_it_keeps_its_origin() {
 }
 
 #[test]
+fn a_release_that_returns_after_an_undo_takes_its_objects_again() {
+    const MAP: &str =
+        "{apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {v: '{{ .Release.Name }}'}}";
+    let test =
+        "first_hour::gitops::chart_moves::a_release_that_returns_after_an_undo_takes_its_objects_again";
+    let Some(site) = Site::enter(test, &[]) else {
+        return;
+    };
+    let terminal = &mut super::releases::start(&site, "helm4", 1);
+    let chart = helm_chart("first", "chart: ../web, targetNamespace: default");
+    // The first release stays until the second is stable, and the second outlives the undo because of its claim.
+    let rollout = "{apiVersion: apps.tombolo.io/v1alpha1, kind: Rollout, metadata: {name: a}, \
+        spec: {subscription: a, waves: [{count: 1, successTime: 1h}]}}";
+    write(
+        terminal,
+        &[
+            (
+                "deploy/web/Chart.yaml",
+                "{apiVersion: v2, name: web, version: 1.0.0}",
+            ),
+            ("deploy/web/templates/map.yaml", MAP),
+            ("deploy/web/templates/claim.yaml", CLAIM),
+            ("deploy/a/web.yaml", &chart),
+        ],
+    );
+    terminal.run("commit chart && tombolo source add a --url $PWD/deploy --path a --to-all");
+    terminal.run("kubectl wait source a --for=condition=Ready --timeout=2m");
+    terminal.run(&format!(
+        "kubectl apply -f - <<<'{rollout}' && tombolo rollout status a -w"
+    ));
+    let uid = "member 1 get cm web -o jsonpath={..uid}";
+    let before = terminal.run(uid);
+    let (rename, undo) = (
+        "sed -i s/first/second/ deploy/a/web.yaml && commit rename && tombolo source sync a",
+        "tombolo rollout undo a",
+    );
+    let forward = "sed s/web/more/ deploy/web/templates/map.yaml >deploy/a/more.yaml && commit more && tombolo source sync a";
+    for (command, owner) in [(rename, "second"), (undo, "first"), (forward, "second")] {
+        terminal.run(command);
+        has(terminal, 1, "cm web", &format!("v: {owner}"));
+        terminal.until(
+            "! member 1 get secrets -l status=pending-upgrade -o name | grep .",
+            &[],
+        );
+        assert_eq!(terminal.run(uid), before, "{command}");
+    }
+}
+
+#[test]
 fn a_root_takes_over_and_manages_releases() {
     let Some(site) = Site::enter(
         "first_hour::gitops::chart_moves::a_root_takes_over_and_manages_releases",
