@@ -43,6 +43,8 @@ pub struct Application {
     pub release_holds: Vec<String>,
     /// Whether the definitions in it are in effect, so that one that is missing has been removed.
     pub is_read: bool,
+    /// What it gives its children, unless it is held or suspended. The default stands for no children.
+    pub defines: Option<Fingerprint>,
     /// The definition that suspends it in this directory's clusters.
     pub suspended_by: Option<String>,
     /// Its health rules.
@@ -77,10 +79,16 @@ impl Application {
             holds: Vec::new(),
             release_holds: Vec::new(),
             is_read: false,
+            defines: None,
             suspended_by: None,
             health_checks: Vec::new(),
             gate: ClusterGate::default(),
         }
+    }
+
+    /// Adds a problem of its definition.
+    pub fn hold(&mut self, problem: &str) {
+        self.holds.push(about(&self.position, &self.definition, problem));
     }
 
     pub fn id(&self) -> Id {
@@ -138,6 +146,9 @@ impl Content {
         let parts = Vec::from_iter(self.parts.iter().map(|it| it.fingerprint));
         let requires = Vec::from_iter(self.terms.requires.iter().filter(|it| !it.initially));
         self.fingerprint = Fingerprint::of(&(parts, &self.terms.service_account, requires));
+        if let Some(definitions) = &self.terms.definitions {
+            self.fingerprint = Fingerprint::of(&(self.fingerprint, definitions));
+        }
     }
 }
 

@@ -32,7 +32,7 @@ pub struct Row {
     pub path: &'static str,
     /// `string`, `boolean`, `integer`, `map` (of strings), `any`, or the accepted values as `a|b`.
     pub accepts: &'static str,
-    /// `honored`, `ignored` or `holds`.
+    /// `honored`, `built` (honored in or before the build), `ignored` or `holds`.
     pub effect: &'static str,
     pub note: &'static str,
 }
@@ -120,7 +120,8 @@ impl Field {
         field.row = Some(row);
     }
 
-    fn check(&self, path: &str, value: &Value, problems: &mut Vec<String>) {
+    fn check(&self, path: &str, value: &Value, found: &mut Found) {
+        let problems = &mut found.problems;
         if let Some(row) = self.row {
             return problems.extend(row.problem(value).map(|it| format!("{path}: {it}")));
         } else if !value.is_object() {
@@ -134,15 +135,46 @@ impl Field {
         for (name, value) in entries(value).filter(|it| !it.1.is_null()) {
             let path = format!("{path}.{name}");
             match self.fields.get(name) {
-                None => problems.push(format!("{path}: this field is not known")),
-                Some(field) if !field.is_list => field.check(&path, value, problems),
+                None => found.unknown.push(path),
+                Some(field) if !field.is_list => field.check(&path, value, found),
                 Some(field) if value.is_array() => items(value)
                     .enumerate()
-                    .for_each(|it| field.check(&format!("{path}[{}]", it.0), it.1, problems)),
-                Some(_) => problems.push(format!("{path}: it must be a list")),
+                    .for_each(|it| field.check(&format!("{path}[{}]", it.0), it.1, found)),
+                Some(_) => found.problems.push(format!("{path}: it must be a list")),
             }
         }
     }
+}
+
+#[derive(Default)]
+struct Found {
+    problems: Vec<String>,
+    /// The paths of the fields that the table lacks.
+    unknown: Vec<String>,
+}
+
+impl Kind {
+    fn check(&self, object: &Value) -> Found {
+        let unknown = entries(object)
+            .filter(|it| !["apiVersion", "kind", "metadata", "spec", "status"].contains(&&**it.0));
+        let mut found = Found {
+            unknown: unknown.map(|it| it.0.clone()).collect(),
+            ..Found::default()
+        };
+        self.spec.check("spec", &object["spec"], &mut found);
+        found
+    }
+
+    /// Flux's apply is refused for an unknown field. With Argo CD's, the API server drops it.
+    fn ignores_unknown(&self) -> bool {
+        self.api_versions[0].starts_with(fleet_api::argocd::GROUP)
+    }
+}
+
+/// Returns the paths of the unknown fields that an object's tool ignores.
+pub fn ignored(object: &Value) -> Vec<String> {
+    let kind = KINDS.get(meta::kind(object)).filter(|it| it.ignores_unknown());
+    kind.map(|it| it.check(object).unknown).unwrap_or_default()
 }
 
 /// Returns why an object holds its application. Each message starts with the field.
@@ -156,9 +188,10 @@ pub fn check(object: &Value) -> Vec<String> {
             object["apiVersion"], kind.api_versions[0]
         )];
     }
-    let unknown =
-        entries(object).filter(|it| !["apiVersion", "kind", "metadata", "spec", "status"].contains(&&**it.0));
-    let mut problems = Vec::from_iter(unknown.map(|it| format!("{}: this field is not known", it.0)));
-    kind.spec.check("spec", &object["spec"], &mut problems);
-    problems
+    let Found { problems, unknown } = kind.check(object);
+    let refused = unknown.iter().filter(|_| !kind.ignores_unknown());
+    refused
+        .map(|it| format!("{it}: this field is not known"))
+        .chain(problems)
+        .collect()
 }

@@ -7,6 +7,7 @@ pub mod argocd;
 pub mod fields;
 pub mod flux;
 mod object;
+pub mod parents;
 pub mod request;
 mod scope;
 

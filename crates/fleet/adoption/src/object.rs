@@ -63,6 +63,12 @@ impl Fingerprint {
     }
 }
 
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
 /// An object with its fingerprint, as which it is serialized and debugged.
 #[derive(Clone)]
 pub struct Object {

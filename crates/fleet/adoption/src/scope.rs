@@ -9,6 +9,8 @@ use fleet_api::sources::Source;
 use machinery::meta;
 use serde_json::Value;
 
+use crate::parents::Record;
+use crate::request::Origin;
 use crate::{Built, Fingerprint, Id, Object, Request};
 
 /// What a translation gets from outside.
@@ -18,6 +20,11 @@ pub trait Inputs {
 
     /// Returns the hub's copy of a Secret or ConfigMap.
     fn copy(&self, kind: &str, id: &Id) -> Option<Object>;
+
+    /// Returns what a parent has applied in the directory, or for Argo CD in a cluster.
+    fn record(&self, _application: &str, _cluster: Option<&str>) -> Record<'_> {
+        Record::Never
+    }
 }
 
 /// Why a definition is not translated. A message starts with the field.
@@ -69,7 +76,9 @@ pub(crate) struct Scope<'a> {
     pub(crate) root: &'a Value,
     /// The full name of the branch or tag that its commit is from, if any.
     pub(crate) reference: &'a str,
-    inputs: &'a dyn Inputs,
+    /// An earlier commit to build in place of the root's.
+    commit: Option<&'a str>,
+    pub(crate) inputs: &'a dyn Inputs,
     delivered: Delivered<'a>,
     reads: RefCell<Vec<(Read, Option<Fingerprint>)>>,
 }
@@ -84,9 +93,17 @@ impl<'a> Scope<'a> {
         Self {
             root,
             reference,
+            commit: None,
             inputs,
             delivered,
             reads: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn at<'b>(&'b self, commit: &'b str) -> Scope<'b> {
+        Scope {
+            commit: Some(commit),
+            ..Scope::new(self.root, self.reference, self.inputs, self.delivered)
         }
     }
 
@@ -144,7 +161,10 @@ impl<'a> Scope<'a> {
         })
     }
 
-    pub(crate) fn build(&self, request: Request) -> Result<Arc<Built>, Stop> {
+    pub(crate) fn build(&self, mut request: Request) -> Result<Arc<Built>, Stop> {
+        if let (Some(commit), Origin::Root) = (self.commit, &request.artifact.origin) {
+            request.artifact.origin = Origin::RootAt(commit.to_owned());
+        }
         let (key, request) = (Fingerprint::of(&request), Arc::new(request));
         let built = self.inputs.built(key, &request).ok_or(Stop::Pending)??;
         self.reads
@@ -173,7 +193,7 @@ enum Next<T> {
     Done(T),
 }
 
-/// A translation's arguments, and then what each of its reads has returned so far.
+/// A translation's arguments and commit, and then what each of its reads has returned so far.
 type Trace = Vec<Option<Fingerprint>>;
 
 /// The results of successful translations.
@@ -200,6 +220,7 @@ impl<T: Clone> Memo<T> {
         translate: impl FnOnce() -> Result<T, Stop>,
     ) -> Result<T, Stop> {
         let mut trace = Trace::from_iter(arguments.iter().copied().map(Some));
+        trace.push(scope.commit.map(|it| Fingerprint::of(&it)));
         while let Some((next, is_used)) = self.entries.get_mut(&trace) {
             *is_used = true;
             match next {
@@ -209,7 +230,7 @@ impl<T: Clone> Memo<T> {
         }
         scope.reads.take();
         let result = translate()?;
-        trace.truncate(arguments.len());
+        trace.truncate(arguments.len() + 1);
         for (read, found) in scope.reads.take() {
             self.entries.insert(trace.clone(), (Next::Read(read), true));
             trace.push(found);

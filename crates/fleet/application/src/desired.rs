@@ -58,7 +58,9 @@ impl DesiredObject {
                 ..served
             },
             // With its own CRD in the files, the version or the kind's case is a typo.
-            (Err(error), None) if crds.iter().any(|it| names_kind(it, &gvk)) => {
+            (Err(error), None)
+                if !hub::shadow::skips_validation(&object) && crds.iter().any(|it| names_kind(it, &gvk)) =>
+            {
                 return Err(error.into());
             }
             (_, None) => {

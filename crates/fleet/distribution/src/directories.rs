@@ -71,9 +71,12 @@ pub struct Listing {
     /// The objects that are marked not to be delivered. One that was delivered before stays in its clusters.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<Feed>,
-    /// Why it cannot be delivered. No cluster selected it at the time of the commit.
+    /// Why it cannot be delivered. Its clusters keep what they run, and a root lists that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Whether its clusters fail a wave because of that. A suspended directory's are passed over.
+    #[serde(rename = "failsWave", skip_serializing_if = "std::ops::Not::not")]
+    pub fails_wave: bool,
     /// If its directory has parameters, the namespaces of the clusters that it was built for.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub clusters: BTreeSet<String>,
@@ -83,6 +86,31 @@ pub struct Listing {
     /// An index of [`Directories::terms`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<usize>,
+}
+
+impl Listing {
+    /// Returns whether its objects are those of its clusters.
+    pub fn is_known(&self) -> bool {
+        self.error.is_none() || !self.objects.is_empty()
+    }
+}
+
+/// Why a cluster has no variant that can be delivered.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Hold {
+    pub message: String,
+    /// See [`Listing::fails_wave`].
+    pub fails_wave: bool,
+}
+
+impl From<String> for Hold {
+    fn from(message: String) -> Self {
+        Self {
+            message,
+            fails_wave: false,
+        }
+    }
 }
 
 impl Directories {
@@ -288,7 +316,7 @@ impl Loaded {
         &self,
         cluster: &Value,
         is_going_back: &dyn Fn() -> bool,
-    ) -> Result<(&str, &Listing), String> {
+    ) -> Result<(&str, &Listing), Hold> {
         let path = self.path.expand(cluster);
         let path = path
             .map_err(|problem| format!("the Source's path names no directory for the cluster: {problem}"))?;
@@ -306,7 +334,7 @@ impl Loaded {
             self.directories
                 .get_key_value(&name)
                 .or_else(earlier)
-                .ok_or(NOT_BUILT)?
+                .ok_or(NOT_BUILT.to_owned())?
         } else {
             let found = variants::find_of_copies(&self.directories, &path, cluster, |it| &it.cluster_ids)
                 .or(self.directories.get_key_value(&path));
@@ -314,7 +342,10 @@ impl Loaded {
         };
         let directory = variants::directory(name);
         match &listing.error {
-            Some(error) => Err(format!("the directory {directory} cannot be delivered: {error}")),
+            Some(error) => Err(Hold {
+                message: format!("the directory {directory} cannot be delivered: {error}"),
+                fails_wave: listing.fails_wave,
+            }),
             None => Ok((directory, listing)),
         }
     }

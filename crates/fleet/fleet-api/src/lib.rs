@@ -29,6 +29,7 @@ pub mod finalizers;
 pub mod flux;
 pub mod gates;
 pub mod helm_values;
+pub mod hooks;
 pub mod index;
 pub mod install;
 pub mod kstatus;

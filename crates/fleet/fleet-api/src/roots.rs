@@ -128,6 +128,9 @@ pub struct Terms {
     /// The custom kinds that are refused if the member serves them without a namespace.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub namespaced_kinds: Vec<String>,
+    /// A digest of the definitions of a parent that is synced by hand, so that an edit of them is a revision to approve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub definitions: Option<String>,
 }
 
 /// The state that another application must have in a cluster, at its newest revision.

@@ -1,5 +1,6 @@
 //! Fetches, verifies and builds a Source's newest commit in the user's process, for `source add --dry-run` and `source hand-back`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::sources::{Transport, describe_commit};
@@ -16,7 +17,7 @@ use crate::build::with_downloads;
 use crate::fetch::github::Tokens;
 use crate::fetch::repository::{Download, Repository};
 use crate::remotes::{Attempt, Remotes};
-use crate::roots::{Applications, Copies, Expander, Live};
+use crate::roots::{Applications, Copies, Expander, Live, Records};
 use crate::{Backend, Build, Context, LocalRepositories, Remote, Settings, Tools, plan, secrets};
 
 /// What the controller would apply.
@@ -126,7 +127,7 @@ impl Fetched {
     pub async fn expand(&self, hub: &Hub, root: &Value) -> Result<Applications, String> {
         let remotes = &self.context.remotes;
         let repo = Files::of_commit(&self.download.checkout.tree, remotes.own_url(), remotes);
-        expand(hub, root, &self.target.reference, repo, &self.context).await
+        expand(hub, root, &self.target, repo, &self.context).await
     }
 }
 
@@ -134,28 +135,34 @@ impl Fetched {
 pub(crate) async fn expand(
     hub: &Hub,
     root: &Value,
-    reference: &str,
+    target: &crate::Target,
     repo: Files,
     context: &Context,
 ) -> Result<Applications, String> {
-    let (mut expander, copies) = (Expander::default(), Copies::read(&hub.client, root).await?);
+    let live = application::source::roots::deliveries(hub, root)
+        .await
+        .map_err(|it| Chain(&it).to_string())?;
+    let live = BTreeMap::from_iter(
+        live.into_iter()
+            .map(|(source, subscription)| (meta::name(&source).to_owned(), Live { source, subscription })),
+    );
+    let (mut expander, copies, records) = (
+        Expander::default(),
+        Copies::read(&hub.client, root).await?,
+        Records::new(&live),
+    );
     let expansion = loop {
-        let expansion = Box::pin(expander.expand(root, reference, repo.clone(), context, &copies)).await;
+        let expansion =
+            Box::pin(expander.expand(root, target, repo.clone(), context, &copies, &records)).await;
         if !context.remotes.attempt.is_pending() {
             break expansion?;
         }
         context.remotes.attempt.wait().await;
     };
-    let live = application::source::roots::deliveries(hub, root)
-        .await
-        .map_err(|it| Chain(&it).to_string())?;
-    let live = live
-        .into_iter()
-        .map(|(source, subscription)| (meta::name(&source).to_owned(), Live { source, subscription }));
     Ok(Applications::new(
         root,
         expansion.into(),
         &context.clusters,
-        &live.collect(),
+        &live,
     ))
 }

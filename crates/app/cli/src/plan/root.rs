@@ -86,6 +86,9 @@ impl<'a> Preview<'a> {
             Vec::new(),
         );
         crate::roots::warn_of_copies(hub, root).await;
+        all.conflicts()
+            .iter()
+            .for_each(|it| hub.warn(&fleet_client::sanitize(it)));
         let live = roots::deliveries(hub, root).await?;
         let live = BTreeMap::from_iter(live.iter().map(|it| (meta::name(&it.0), it)));
         for (name, planned) in &all.planned {
@@ -114,7 +117,7 @@ impl<'a> Preview<'a> {
                 _ if own.is_empty() => "removed",
                 Some((source, subscription))
                     if (fleet_status::overview::condition(source, SYNCED)["status"] == "True"
-                        || !planned.release_holds.is_empty())
+                        || !planned.partial_holds.is_empty())
                         && meta::annotation(subscription, RENDERED_DIGEST)
                             == Some(&planned.digest.to_string()) =>
                 {

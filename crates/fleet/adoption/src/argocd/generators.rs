@@ -19,6 +19,8 @@ use fleet_api::helm_values::merge;
 /// The limit on the results of one generator. All of a set may have ten times as many.
 pub(super) const MAX_RESULTS: usize = 50_000;
 
+const KINDS: [&str; 5] = ["list", "clusters", "git", "matrix", "merge"];
+
 /// Unlike in a label selector, keys and values may be any text.
 fn selects(selector: &Value, labels: &Value) -> Result<bool, String> {
     if let Some((field, _)) =
@@ -56,9 +58,10 @@ impl Generators<'_> {
             .pop()
             .map_or(Ok(()), |it| Err(it.replace("spec.generators[0].", "")))?;
         let [(kind, spec)] =
-            Vec::from_iter(entries(generator).filter(|it| it.0 != "selector" && !it.1.is_null()))[..]
+            Vec::from_iter(entries(generator).filter(|it| KINDS.contains(&&**it.0) && !it.1.is_null()))[..]
         else {
-            return Err("it must have exactly one generator".to_owned().into());
+            let written = Vec::from_iter(entries(generator).map(|it| it.0));
+            return Err(format!("it must have exactly one generator, and has {written:?}").into());
         };
         for selector in [generator, spec].into_iter().filter_map(|it| it.get("selector")) {
             fleet_api::selectors::check(selector, "selector")?;
@@ -123,7 +126,9 @@ impl Generators<'_> {
 
     fn clusters(&self, spec: &Value) -> Result<Vec<Value>, Stop> {
         let mut all = Vec::new();
-        for it in self.clusters {
+        let has_selector =
+            entries(&spec["selector"]).any(|it| entries(it.1).next().is_some() || !it.1[0].is_null());
+        for it in self.clusters.iter().filter(|it| it.has_secret || !has_selector) {
             if selects(&spec["selector"], &it.metadata["labels"])? {
                 all.push(self.finish(json!({"name": it.name, "nameNormalized": normalize(&it.name), "server": it.server, "project": "", "metadata": it.metadata}), spec)?);
             }

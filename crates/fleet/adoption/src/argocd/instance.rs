@@ -23,6 +23,8 @@ pub struct Cluster {
     pub(super) server: String,
     /// Whether its `server` is annotated, as for a cluster that has a Secret in Argo CD.
     is_registered: bool,
+    /// Whether a selector can match it. A central Argo CD has no Secret for its own cluster.
+    pub(super) has_secret: bool,
     /// The labels and annotations that its member cannot write.
     pub(super) metadata: Value,
     /// The keys of its other annotations.
@@ -48,6 +50,7 @@ impl Cluster {
                 |it| it.trim_end_matches('/').to_owned(),
             ),
             is_registered: meta::annotation(cluster, SERVER).is_some(),
+            has_secret: true,
             hidden: entries(&cluster["metadata"]["annotations"])
                 .map(|it| it.0.clone())
                 .filter(|it| annotations[it].is_null())
@@ -95,11 +98,7 @@ impl Instance {
             .find(|it| !it.is_registered && (!self.is_central || named == Some(&it.name)))
         {
             (own.name, own.server) = (LOCAL_NAME.to_owned(), LOCAL_SERVER.to_owned());
-            if self.is_central
-                && let Some(labels) = own.metadata["labels"].as_object_mut()
-            {
-                labels.remove(SECRET_TYPE);
-            }
+            own.has_secret = !self.is_central;
         }
         all
     }

@@ -1,22 +1,23 @@
 //! Turns an Application's sync policy, and the hooks, waves and options of its objects, into our annotations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleet_api::annotations::{DRIFT, IGNORE_FIELDS, KEEP, RECREATE};
 use fleet_api::argocd::{self, HOOK, TRACKING_ID};
 use fleet_api::data::{defined_kind, has_prune_guard};
 use fleet_api::feed::Feed;
-use fleet_api::run::{RUN, STEP, is_job};
+use fleet_api::hooks::{self, HELM_HOOK, Hook, WAVES, listed};
+use fleet_api::run::{RUN, STEP, When, is_job};
 use fleet_api::sources::Source;
 use machinery::json::{items, strings, text};
 use machinery::{builtin, meta, names};
 use serde_json::{Value, json};
 
 use super::{given, instance, intended_kind, is_definition, matches, source};
-use crate::{Built, Part};
+use crate::{Built, Fingerprint, Part, fields};
 
-const HELM_HOOK: &str = "helm.sh/hook";
-const OPTIONS: &str = "CreateNamespace Prune Delete Force Replace RespectIgnoreDifferences ApplyOutOfSyncOnly ClientSideApplyMigration \
+/// Those that Argo CD reads on an Application.
+const OPTIONS: &str = "CreateNamespace Prune Delete Replace RespectIgnoreDifferences ApplyOutOfSyncOnly ClientSideApplyMigration \
     FailOnSharedResource PruneLast PrunePropagationPolicy ServerSideApply SkipDryRunOnMissingResource Validate";
 
 /// An Application's `syncPolicy`.
@@ -50,29 +51,10 @@ impl<'a> Policy<'a> {
     }
 }
 
-fn listed<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    meta::annotation(object, key)
-        .unwrap_or_default()
-        .split(',')
-        .map(str::trim)
-        .filter(|it| !it.is_empty())
-}
-
-/// Returns the hooks of an object in Argo CD's terms. Its own annotation overrides Helm's.
-fn hooks(object: &Value) -> Vec<&str> {
-    let key = if meta::annotation(object, HOOK).is_some() {
-        HOOK
-    } else {
-        HELM_HOOK
-    };
-    let all = listed(object, key)
-        .filter(|it| *it != "crd-install")
-        .map(|it| match it {
-            "pre-install" | "pre-upgrade" => "PreSync",
-            "post-install" | "post-upgrade" => "PostSync",
-            _ => it,
-        });
-    all.collect()
+/// Returns whether Argo CD leaves an Application alone.
+pub(super) fn is_paused(application: &Value) -> bool {
+    let value = meta::annotation(application, "argocd.argoproj.io/skip-reconcile");
+    matches!(value, Some("1" | "t" | "T" | "true" | "True" | "TRUE"))
 }
 
 /// Returns the JSON pointer for a jq expression that is only a path, such as `.webhooks[]?.clientConfig["ca"]`.
@@ -103,6 +85,8 @@ struct Marker<'a> {
     root: &'a Value,
     policy: Policy<'a>,
     part: Part,
+    /// How often each name has been generated.
+    generated: BTreeMap<Fingerprint, usize>,
 }
 
 /// Sorts and marks the objects of an Application.
@@ -111,11 +95,11 @@ pub(super) fn translate(application: &Value, root: &Value, built: Built) -> Resu
         Policy::of(application),
         text(&application["spec"]["destination"]["namespace"]),
     );
-    if let Some(option) = strings(&policy.0["syncOptions"])
-        .find(|it| OPTIONS.split(' ').all(|name| it.split('=').next() != Some(name)))
-    {
+    if policy.prunes() && policy.has("PrunePropagationPolicy=orphan") {
+        let problem =
+            "dependents are always deleted with their owner; annotate the objects with Prune=false instead";
         return Err(format!(
-            "spec.syncPolicy.syncOptions: {option:?}: this option is not known"
+            "spec.syncPolicy.syncOptions: PrunePropagationPolicy=orphan: {problem}"
         ));
     }
     let (mut marker, mut distinct) = (
@@ -124,9 +108,11 @@ pub(super) fn translate(application: &Value, root: &Value, built: Built) -> Resu
             root,
             policy,
             part: Part::default(),
+            generated: BTreeMap::new(),
         },
         BTreeMap::new(),
     );
+    marker.warn_of_ignored(application);
     for (index, object) in built.objects.iter().enumerate() {
         let object = marker.identify(Value::clone(object), namespace);
         if let Some((_, earlier)) =
@@ -179,13 +165,39 @@ impl Marker<'_> {
             .push(format!("{}: {warning}", Feed::from_object(object)));
     }
 
+    /// Adds one warning with all that Argo CD does not read in a definition.
+    fn warn_of_ignored(&mut self, definition: &Value) {
+        let options = strings(&Policy::of(definition).0["syncOptions"])
+            .filter(|it| OPTIONS.split(' ').all(|name| it.split('=').next() != Some(name)))
+            .map(|it| format!("the sync option {it:?}"));
+        let all = Vec::from_iter(fields::ignored(definition).into_iter().chain(options));
+        if !all.is_empty() {
+            self.warn(
+                definition,
+                &format!("as in Argo CD, this has no effect: {}", all.join(", ")),
+            );
+        }
+    }
+
+    /// Returns a name that is the same at each commit, because a run replaces the Job of the last one.
+    fn generate_name(&mut self, prefix: &str, hook: &Value) -> String {
+        let key = Fingerprint::of(&(
+            meta::namespaced_name(self.application),
+            prefix,
+            Vec::from_iter(hooks::of(hook).map(|it| it.1)),
+        ));
+        let count = self.generated.entry(key).and_modify(|it| *it += 1).or_default();
+        format!("{prefix:.58}{:.5}", Fingerprint::of(&(key, count)).to_string())
+    }
+
     /// Gives an object its name, namespace and tracking marks.
-    fn identify(&self, mut object: Value, destination: &str) -> Value {
+    fn identify(&mut self, mut object: Value, destination: &str) -> Value {
         if meta::name(&object).is_empty()
-            && !hooks(&object).is_empty()
+            && hooks::of(&object).next().is_some()
             && let Some(prefix) = meta::ensure_metadata(&mut object).remove("generateName")
         {
-            meta::set_text(&mut object, "name", text(&prefix).trim_end_matches(['-', '.']));
+            let name = self.generate_name(text(&prefix), &object);
+            meta::set_text(&mut object, "name", &name);
         }
         let (kind, namespace) = (
             meta::gvk(&object),
@@ -227,26 +239,20 @@ impl Marker<'_> {
     }
 
     fn add(&mut self, mut object: Value, position: &str) -> Result<(), String> {
-        let (kind, all) = (meta::gvk(&object), hooks(&object));
-        let mut phases = vec![
-            ("PreSync", "before"),
-            ("Sync", ""),
-            ("PostSync", "after"),
-            ("SyncFail", "failure"),
-        ];
-        phases.retain(|it| all.contains(&it.0));
-        if let Some(hook) = all
-            .iter()
-            .find(|hook| **hook != "Skip" && phases.iter().all(|it| it.0 != **hook))
-        {
-            self.warn(&object, &format!("the hook {hook} is not run"));
+        let (kind, all) = (
+            meta::gvk(&object),
+            BTreeSet::from_iter(hooks::of(&object).map(|it| it.0)),
+        );
+        let phases = Vec::from_iter(all.iter().copied().filter(|it| it.is_part_of_sync()));
+        if let Some((_, name)) = hooks::of(&object).find(|it| !it.0.is_part_of_sync() && it.0 != Hook::Skip) {
+            self.warn(&object, &format!("the hook {name} is not run"));
         }
         let starts_argocd =
             argocd::is_controller(&object) || (&*kind.group, &*kind.kind) == (argocd::GROUP, "ArgoCD");
         if starts_argocd {
             self.warn(&object, "it is not delivered, because it would start Argo CD");
         }
-        if starts_argocd || all.contains(&"Skip") || !all.is_empty() && phases.is_empty() {
+        if starts_argocd || all.contains(&Hook::Skip) || !all.is_empty() && phases.is_empty() {
             meta::set_annotation(&mut object, HOOK, "Skip");
             meta::ensure_annotations(&mut object).remove(HELM_HOOK);
             self.part.skipped.push(object.into());
@@ -256,6 +262,9 @@ impl Marker<'_> {
             names::is_dns1123_subdomain(meta::name(&object)).map_err(|it| format!("metadata.name: {it}"))?;
             if kind.kind == super::PROJECT && !self.policy.is_automated() {
                 self.warn(&object, "an edit of it takes effect without an approval");
+            }
+            if kind.kind != super::APPLICATION {
+                self.warn_of_ignored(&object);
             }
             self.part.definitions.push((object.into(), position.to_owned()));
         } else if let Some(intended) = intended_kind(&object) {
@@ -276,11 +285,10 @@ impl Marker<'_> {
     }
 
     fn apply_policy(&mut self, object: &mut Value, is_hook: bool) {
-        let is_forced = self.policy.has("Force=true")
-            || listed(object, "argocd.argoproj.io/sync-options").any(|it| it == "Force=true");
+        let is_forced = listed(object, "argocd.argoproj.io/sync-options").any(|it| it == "Force=true");
         let runs_once = is_job(object) || meta::kind(object) == "Pod";
-        // Going back needs these.
-        let is_permanent = defined_kind(object).is_some_and(|it| it.0 == argocd::GROUP)
+        // Argo CD deletes no CRD, and going back needs its Namespace.
+        let is_permanent = defined_kind(object).is_some()
             || meta::kind(object) == "Namespace" && meta::name(object) == instance::namespace(self.root);
         // Argo CD prunes no hook. What must be replaceable is kept by its application's terms alone.
         let is_kept = is_permanent
@@ -344,10 +352,10 @@ impl Marker<'_> {
     }
 
     /// Adds an object at its wave, and a Job once for each of its phases.
-    fn order(&mut self, mut object: Value, phases: &[(&str, &str)]) -> Result<(), String> {
-        let number = |key| meta::annotation(&object, key)?.parse::<i32>().ok();
-        let wave = number("argocd.argoproj.io/sync-wave")
-            .or(number("helm.sh/hook-weight"))
+    fn order(&mut self, mut object: Value, phases: &[Hook]) -> Result<(), String> {
+        let wave = WAVES
+            .iter()
+            .find_map(|it| meta::annotation(&object, it)?.parse::<i32>().ok())
             .unwrap_or(0);
         if wave != 0 || !phases.is_empty() {
             meta::set_annotation(&mut object, STEP, &wave.to_string());
@@ -356,24 +364,24 @@ impl Marker<'_> {
             is_job(&object),
             ["Job", "Pod", "Workflow", "PipelineRun", "TaskRun"].contains(&meta::kind(&object)),
         );
-        for (index, (hook, when)) in phases
+        for (index, phase) in phases
             .iter()
             .take(if is_job { phases.len() } else { 1 })
             .enumerate()
         {
-            let mut copy = object.clone();
-            meta::set_annotation(&mut copy, HOOK, hook);
+            let (mut copy, hook, when) = (object.clone(), format!("{phase:?}"), phase.when());
+            meta::set_annotation(&mut copy, HOOK, &hook);
             if listed(&object, HELM_HOOK).any(|it| it.ends_with("-delete") || it.ends_with("-rollback")) {
                 meta::ensure_annotations(&mut copy).remove(HELM_HOOK);
             }
-            if *when == "before" || is_job && !when.is_empty() {
-                meta::set_annotation(&mut copy, RUN, when);
-            } else if acts && !when.is_empty() {
+            if let Some(when) = when.filter(|it| *it == When::Before || is_job) {
+                meta::set_annotation(&mut copy, RUN, when.as_str());
+            } else if acts && when.is_some() {
                 return Err(format!("annotation {HOOK}: only a Job can run at {hook}"));
-            } else if *when == "after" {
+            } else if when == Some(When::After) {
                 meta::set_annotation(&mut copy, STEP, &i32::MAX.to_string());
             }
-            if *when == "failure" {
+            if when == Some(When::Failure) {
                 meta::ensure_annotations(&mut copy).remove(STEP);
             } else if acts && !is_job {
                 self.warn(

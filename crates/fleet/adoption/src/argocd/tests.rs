@@ -93,10 +93,7 @@ fn a_policy_decides_what_is_kept_and_repaired() {
             "drift=report keep=true",
         ),
         ("syncPolicy: {syncOptions: [Prune=confirm]}", "keep=true"),
-        (
-            "syncPolicy: {syncOptions: [Typo=true]}",
-            r#"spec.syncPolicy.syncOptions: "Typo=true": this option is not known"#,
-        ),
+        ("syncPolicy: {syncOptions: [Typo=true, Force=true]}", ""),
         (
             r#"ignoreDifferences: [{kind: '*', jsonPointers: [/a], jqPathExpressions: ['.b[]?.c["d.e/f"]']}]"#,
             "ignore-fields=/a,/b/*/c/d.e~1f",

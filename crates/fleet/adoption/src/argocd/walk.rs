@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::argocd::HOOK;
 use fleet_api::data::has_prune_guard;
+use fleet_api::feed::Feed;
 use fleet_api::roots::{RequiredState, Requirement, source_name};
 use fleet_api::sources::{Source, SourceFormat};
 use machinery::json::{strings, text};
@@ -17,6 +18,7 @@ use super::marks::{self, Policy};
 use super::project::Project;
 use super::{API_VERSION, APPLICATION, Cluster, FINALIZER, Instance, PROJECT, SET, matches, set, source};
 use crate::application::{MAX_DEPTH, about};
+use crate::parents::Record;
 use crate::request::{clean, normalize};
 use crate::scope::{Memo, Scope, Stop};
 use crate::{Application, Fingerprint, Id, Inputs, Interner, Object, Part, Tree, fields};
@@ -60,6 +62,8 @@ struct Walk<'a> {
     projects: BTreeMap<String, Object>,
     /// The projects that have two different definitions.
     ambiguous: BTreeSet<String>,
+    /// Whether the Application of the root's path is not in Git, and so has the Source `ROOT.root`.
+    is_top_assumed: bool,
     queue: Vec<Found>,
     result: Translation,
 }
@@ -109,12 +113,13 @@ impl Translator {
             ],
             projects: BTreeMap::new(),
             ambiguous: BTreeSet::new(),
+            is_top_assumed: false,
             queue: Vec::new(),
             result: Translation::default(),
         };
         let assumed = Object::from(first(root, instance));
         let part = walk
-            .build(&assumed, instance.local(root), None)
+            .build(&assumed, instance.local(root), None, walk.scope)
             .map_err(|it| it.message().replace("spec.source: ", ""))?;
         if part.definitions.is_empty() {
             return Err(format!(
@@ -122,16 +127,7 @@ impl Translator {
                 instance.path
             ));
         }
-        let is_own = |it: &Value| {
-            it["path"].as_str().map(clean) == Some(clean(&instance.path))
-                && normalize(text(&it["repoURL"])) == normalize(walk.scope.url())
-        };
-        let top = match Vec::from_iter(
-            part.definitions
-                .iter()
-                .filter(|it| is_own(&it.0["spec"]["source"])),
-        )[..]
-        {
+        let top = match Vec::from_iter(part.definitions.iter().filter(|it| walk.has_root_path(&it.0)))[..] {
             [only] => only.clone(),
             _ => (assumed, instance.path.clone()),
         };
@@ -148,6 +144,7 @@ impl Translator {
             walk.projects = projects;
             walk.run(top);
         }
+        walk.yield_root_path();
         Ok(walk.result)
     }
 
@@ -159,12 +156,30 @@ impl Translator {
     }
 }
 
+/// Returns what an Application's build gives its children.
+fn defines(part: &Part) -> Fingerprint {
+    let all = Vec::from_iter(part.definitions.iter().map(|it| &it.0));
+    if all.is_empty() {
+        Fingerprint::default()
+    } else {
+        Fingerprint::of(&all)
+    }
+}
+
+/// Makes a child wait for all that its parent waits for, because each of its revisions may carry an edit of its definition.
+fn bind((name, mut application): Found, parent: &Application) -> Found {
+    application.gate.approval = parent.gate.approval;
+    application.suspended_by = parent.suspended_by.clone().or(application.suspended_by);
+    (name, application)
+}
+
 /// Returns a definition with what it inherits from its parent.
 fn child(name: String, (definition, position): (Object, String), (parent_name, parent): &Found) -> Found {
     let cascades = meta::kind(&definition) == SET
         || meta::finalizers(&definition).any(|it| it.starts_with(FINALIZER))
             && !Policy::of(&definition).forbids("Delete");
-    let stays = !cascades || has_prune_guard(&definition) || parent.content.terms.keeps;
+    let is_paused = marks::is_paused(&definition);
+    let stays = !cascades || is_paused || has_prune_guard(&definition) || parent.content.terms.keeps;
     let mut application = Application::new(definition, position);
     application.ancestors = [parent_name]
         .into_iter()
@@ -177,8 +192,7 @@ fn child(name: String, (definition, position): (Object, String), (parent_name, p
         .cloned()
         .chain(stays.then(|| name.clone()))
         .collect();
-    // A revision may carry an edit of the definition, which only a sync of the parent would apply.
-    application.gate.approval = parent.gate.approval;
+    application.suspended_by = is_paused.then(|| Feed::from_object(&application.definition).to_string());
     (name, application)
 }
 
@@ -198,15 +212,48 @@ impl<'a> Walk<'a> {
             .destination(self.scope.root, &definition["spec"]["destination"])
     }
 
+    fn has_root_path(&self, definition: &Value) -> bool {
+        let source = &definition["spec"]["source"];
+        source["path"].as_str().map(clean) == Some(clean(&self.instance.path))
+            && normalize(text(&source["repoURL"])) == normalize(self.scope.url())
+    }
+
+    /// Leaves the objects of the root's path to an Application further down that has it too, such as that of a set.
+    fn yield_root_path(&mut self) {
+        let Some(local) = self.result.local.clone() else {
+            return;
+        };
+        let mut tree = self.result.trees.remove(&local).unwrap_or_default();
+        let is_other = |it: &Application| {
+            !it.ancestors.is_empty() && it.holds.is_empty() && self.has_root_path(&it.definition)
+        };
+        if tree.values().any(is_other) {
+            for top in tree
+                .values_mut()
+                .filter(|it| it.definition["spec"]["project"] == "" && it.ancestors.is_empty())
+            {
+                for part in &mut top.content.parts {
+                    *part = Arc::new(Part {
+                        definitions: part.definitions.clone(),
+                        built: part.built.clone(),
+                        ..Part::default()
+                    });
+                }
+                top.content.finish();
+            }
+        }
+        self.result.trees.insert(local, tree);
+    }
+
     fn run(&mut self, (definition, position): (Object, String)) {
         self.result = Translation {
             local: self.instance.local(self.scope.root).map(|it| it.name.clone()),
             ..Translation::default()
         };
-        let is_assumed = definition["spec"]["project"] == "";
+        self.is_top_assumed = definition["spec"]["project"] == "";
         let name = self.name(
             &definition,
-            if is_assumed {
+            if self.is_top_assumed {
                 "root"
             } else {
                 meta::name(&definition)
@@ -249,7 +296,13 @@ impl<'a> Walk<'a> {
             None if self.result.definitions.len() + self.queue.len() > MAX_APPLICATIONS => {
                 vec![format!("there are more than {MAX_APPLICATIONS} definitions")]
             }
-            None => fields::check(&definition),
+            None => Vec::new(),
+        };
+        let is_excluded = !problems.is_empty();
+        let problems = if is_excluded {
+            problems
+        } else {
+            fields::check(&definition)
         };
         if definition["spec"]["project"] != "" || !found.1.ancestors.is_empty() {
             self.result.definitions.entry(key).or_insert(definition.clone());
@@ -259,6 +312,9 @@ impl<'a> Walk<'a> {
             SET => self.add_set(&mut found),
             _ => self.add_application(&mut found),
         };
+        if meta::kind(&definition) == APPLICATION && !is_excluded && result != Err(Stop::Pending) {
+            self.add_children(&mut found);
+        }
         let (name, mut application) = found;
         application.holds = problems
             .into_iter()
@@ -305,8 +361,9 @@ impl<'a> Walk<'a> {
         definition: &Object,
         cluster: Option<&Cluster>,
         source_repos: Option<&[String]>,
+        scope: &Scope<'_>,
     ) -> Result<Arc<Part>, Stop> {
-        let (Translator { parts, interner, .. }, scope) = (&mut *self.translator, self.scope);
+        let Translator { parts, interner, .. } = &mut *self.translator;
         parts.get(
             &[
                 self.inputs[0],
@@ -400,7 +457,7 @@ impl<'a> Walk<'a> {
         });
         project.iter().try_for_each(Project::admit).map_err(denied)?;
         let source_repos = project.as_ref().and_then(Project::source_repos);
-        let part = self.build(definition, cluster, source_repos.as_deref())?;
+        let part = self.build(definition, cluster, source_repos.as_deref(), self.scope)?;
         let terms = &mut application.content.terms;
         if let Some(project) = project {
             (terms.namespaced_kinds, terms.service_account) = (
@@ -437,35 +494,80 @@ impl<'a> Walk<'a> {
             initially: true,
         }));
         application.content.parts.push(Arc::clone(&part));
-
-        self.add_projects(&part);
-        if part.definitions.iter().any(|it| {
-            meta::kind(&it.0) == PROJECT
-                && meta::name(&it.0) == "default"
-                && self.projects.contains_key("default")
-        }) {
-            let path = found.1.ancestors.iter().rev().chain([&found.0]);
-            self.result
-                .default_project
-                .get_or_insert_with(|| path.skip(1).cloned().collect());
-        }
-        for it in part.definitions.iter().filter(|it| meta::kind(&it.0) != PROJECT) {
-            let prefix = if meta::kind(&it.0) == SET {
-                "applicationset."
-            } else {
-                ""
-            };
-            self.queue.push(child(
-                self.name(&it.0, &format!("{prefix}{}", meta::name(&it.0))),
-                it.clone(),
-                found,
-            ));
-        }
         if part.objects.is_empty() {
             Ok(())
         } else {
             Ok(destination.map(drop)?)
         }
+    }
+
+    /// Queues the definitions of an Application. If it is held, paused or synced by hand, those that it has last applied count.
+    fn add_children(&mut self, found: &mut Found) {
+        let (definition, current) = (found.1.definition.clone(), found.1.content.parts.first().cloned());
+        let is_stopped = current.is_none() || found.1.suspended_by.is_some();
+        found.1.defines = current
+            .as_deref()
+            .filter(|_| !is_stopped && found.1.is_read)
+            .map(defines);
+        // Without a cluster it has no Source, and so neither a record nor an approval.
+        let cluster = self.destination(&definition).ok();
+        let is_manual = cluster.is_some() && found.1.gate.approval.is_some();
+        let (scope, mut record) = (self.scope, Record::Unknown);
+        if let Some(cluster) = cluster.filter(|_| is_stopped || is_manual) {
+            record = scope.inputs.record(&found.0, Some(&cluster.name));
+        }
+        let own = current
+            .as_deref()
+            .map(defines)
+            .filter(|it| is_manual && *it != Fingerprint::default());
+        found.1.content.terms.definitions = own.map(|it| it.to_string());
+        let applied = record.in_effect(
+            current.clone(),
+            |it| defines(it),
+            scope,
+            |it| self.build(&definition, cluster, Some(&[]), it),
+        );
+        let Some(newest) = current.as_ref().or(applied.as_ref()) else {
+            return;
+        };
+        self.add_projects(newest);
+        let is_default =
+            |it: &(Object, String)| meta::kind(&it.0) == PROJECT && meta::name(&it.0) == "default";
+        if newest.definitions.iter().any(is_default) && self.projects.contains_key("default") {
+            let path = found.1.ancestors.iter().rev().chain([&found.0]);
+            self.result
+                .default_project
+                .get_or_insert_with(|| path.skip(1).cloned().collect());
+        }
+        let children = |part: &Option<Arc<Part>>| {
+            let all = part
+                .iter()
+                .flat_map(|it| &it.definitions)
+                .filter(|it| meta::kind(&it.0) != PROJECT);
+            Vec::from_iter(all.map(|it| child(self.child_name(&it.0), it.clone(), found)))
+        };
+        let (mut all, mut new) = (children(&applied), children(&current));
+        new.retain(|it| all.iter().all(|applied| applied.0 != it.0));
+        all.extend(new.into_iter().map(|mut it| {
+            if matches!(record, Record::Unknown) || is_stopped {
+                return bind(it, &found.1);
+            }
+            it.1.suspended_by = Some(format!(
+                "{}, which has yet to be synced with it,",
+                Feed::from_object(&definition)
+            ));
+            it
+        }));
+        self.queue.extend(all);
+    }
+
+    fn child_name(&self, definition: &Value) -> String {
+        let prefix = match (meta::kind(definition), meta::name(definition)) {
+            (SET, _) => "applicationset.",
+            (_, "root") if self.is_top_assumed => "application.",
+            _ => "",
+        };
+        self.name(definition, &format!("{prefix}{}", meta::name(definition)))
     }
 
     fn add_set(&mut self, found: &mut Found) -> Result<(), Stop> {
@@ -500,11 +602,12 @@ impl<'a> Walk<'a> {
                 self.result
                     .generated_by
                     .insert(Id::of(it), meta::name(set).to_owned());
-                self.queue.push(child(
+                let own = child(
                     self.group(set, it, is_one_each),
                     (it.clone(), found.1.position.clone()),
                     &generator,
-                ));
+                );
+                self.queue.push(bind(own, &generator.1));
             }
             self.result.parents.extend([generator]);
         }

@@ -5,9 +5,10 @@ use fleet_api::roots::FLUX_SYSTEM;
 use fleet_api::sources::FluxFlags;
 use machinery::json::{items, strings, text};
 use machinery::meta;
+use machinery::patch::{json_patch, merge_patch};
 use serde_json::Value;
 
-use super::{HELM_RELEASE, group};
+use super::{HELM_RELEASE, KUSTOMIZATION, group};
 use crate::Id;
 use crate::scope::Delivered;
 
@@ -64,14 +65,42 @@ pub(super) fn is_permanent(object: &Value) -> bool {
     }
 }
 
-/// Adds the flags of an object that starts Flux. None is ever taken away.
-pub(super) fn add_flags(flags: &mut FluxFlags, object: &Value) {
-    let values = &object["spec"]["values"];
-    let instance = if meta::kind(object) == HELM_RELEASE {
-        &values["instance"]
+/// Returns the spec of the FluxInstance that an object is, or installs.
+fn instance(object: &Value) -> &Value {
+    if meta::kind(object) == HELM_RELEASE {
+        &object["spec"]["values"]["instance"]
     } else {
         &object["spec"]
-    };
+    }
+}
+
+/// Applies the patches that a FluxInstance has for the Kustomization which it creates.
+pub(super) fn patch_kustomization(mut definition: Value, object: &Value) -> Result<Value, String> {
+    let is_instance = [HELM_RELEASE, "FluxInstance"].contains(&meta::kind(object));
+    for (index, entry) in items(&instance(object)["kustomize"]["patches"])
+        .enumerate()
+        .filter(|_| is_instance)
+    {
+        let failed = |problem: &dyn std::fmt::Display| format!("kustomize.patches[{index}]: {problem}");
+        let (patch, target) = (codec::yaml::parse_one(text(&entry["patch"])), &entry["target"]);
+        let kind = target["kind"].as_str().or(patch.as_ref().ok().map(meta::kind));
+        let names = target["name"].as_str().unwrap_or(FLUX_SYSTEM);
+        if kind != Some(KUSTOMIZATION) || !names.contains(FLUX_SYSTEM) && !names.contains('*') {
+            continue;
+        }
+        let patch = patch.map_err(|it| failed(&it))?;
+        if patch.is_array() {
+            definition = json_patch(&definition, &patch).map_err(|it| failed(&it))?;
+        } else if let Some(spec) = patch.get("spec") {
+            merge_patch(&mut definition["spec"], spec);
+        }
+    }
+    Ok(definition)
+}
+
+/// Adds the flags of an object that starts Flux. None is ever taken away.
+pub(super) fn add_flags(flags: &mut FluxFlags, object: &Value) {
+    let (values, instance) = (&object["spec"]["values"], instance(object));
     let (cluster, chart) = (&instance["cluster"], &values["multitenancy"]);
     if cluster["multitenant"] == true || chart["enabled"] == true {
         let mut names = [

@@ -14,7 +14,7 @@ use super::inventory::{self, Entry};
 use super::kustomization::RootKeys;
 use super::{HELM_RELEASE, KUSTOMIZATION, group, installation, is_definition, is_flux_kind, kustomization};
 use crate::scope::{Scope, Stop};
-use crate::{Interner, Part};
+use crate::{Fingerprint, Interner, Object, Part};
 
 /// A Kustomization without its releases.
 #[derive(Debug)]
@@ -25,6 +25,24 @@ pub(super) struct Manifests {
     pub(super) holds: Vec<String>,
     /// Whether a definition cannot be identified.
     pub(super) is_incomplete: bool,
+}
+
+impl Manifests {
+    pub(super) fn children(&self) -> impl Iterator<Item = &(Object, String)> {
+        self.part
+            .definitions
+            .iter()
+            .filter(|it| meta::kind(&it.0) == KUSTOMIZATION)
+    }
+
+    /// Children also read the repositories, values and RBAC of their parent.
+    pub(super) fn defines(&self) -> Fingerprint {
+        let definitions = Vec::from_iter(self.part.definitions.iter().map(|it| &it.0));
+        self.children()
+            .next()
+            .map(|_| Fingerprint::of(&(self.part.fingerprint, definitions)))
+            .unwrap_or_default()
+    }
 }
 
 /// Returns whether an object stays in the cluster when it is removed from a Kustomization.

@@ -1,6 +1,6 @@
 //! Goes through the Kustomizations of one directory of a root, to any depth.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::data::has_flux_mark;
@@ -16,7 +16,7 @@ use super::kustomization::RootKeys;
 use super::manifests::{self, Manifests, is_kept};
 use super::order::{Order, Releases};
 use super::permissions::account;
-use super::{KUSTOMIZATION, fields, installation, is_definition, kustomization, release};
+use super::{KUSTOMIZATION, fields, group, installation, is_definition, kustomization, release};
 use crate::application::{MAX_DEPTH, about};
 use crate::scope::{Memo, Scope, Stop};
 use crate::{Application, Built, Content, Fingerprint, Id, Inputs, Interner, Object, Part, Tree};
@@ -39,6 +39,8 @@ struct Found {
     definition: Object,
     position: String,
     parent: Option<String>,
+    /// Whether its parent has applied this definition, so that it goes on while that is held or suspended.
+    is_applied: bool,
 }
 
 struct Walk<'a> {
@@ -69,8 +71,30 @@ pub(crate) fn is_suspended(definition: &Value) -> bool {
         || has_flux_mark(definition, "ssa", "Ignore")
 }
 
+/// Returns a Kustomization's health rules. One without a kind is for all kinds of its group.
+fn health_checks(definition: &Value, part: &Part) -> Vec<Value> {
+    let mut all = Vec::new();
+    for rule in items(&definition["spec"]["healthCheckExprs"]) {
+        let in_group = part
+            .objects
+            .iter()
+            .filter(|it| group(it) == group(rule))
+            .map(|it| meta::kind(it));
+        let kinds = match meta::kind(rule) {
+            "" => BTreeSet::from_iter(in_group),
+            kind => [kind].into(),
+        };
+        for kind in kinds {
+            let mut rule = rule.clone();
+            rule["kind"] = json!(kind);
+            all.push(rule);
+        }
+    }
+    all
+}
+
 /// Returns the Kustomization that applies a root's directory. Only `flux bootstrap` commits it.
-fn first(built: &Built, directory: &str) -> Found {
+fn first(built: &Built, directory: &str) -> Result<Found, String> {
     let all = || {
         built
             .objects
@@ -91,14 +115,19 @@ fn first(built: &Built, directory: &str) -> Found {
         },
         |it| Value::clone(it.1),
     );
+    for instance in built.objects.iter().filter(|_| found.is_none()) {
+        definition = installation::patch_kustomization(definition, instance)
+            .map_err(|it| format!("{}: {it}", Feed::from_object(instance)))?;
+    }
     // Its path may have its own variables. The result is checked when it has been built.
     machinery::patch::merge_patch(&mut definition, &json!({"spec": {"path": directory}}));
     let position = found.and_then(|it| built.positions.get(it.0)?.clone());
-    Found {
+    Ok(Found {
         definition: definition.into(),
         position: position.unwrap_or(directory.to_owned()),
         parent: None,
-    }
+        is_applied: false,
+    })
 }
 
 impl Translator {
@@ -134,7 +163,7 @@ impl Translator {
             inventory: Inventory::default(),
             uses_copies: false,
             tree: Tree::new(),
-            queue: vec![first(&built, directory)],
+            queue: vec![first(&built, directory)?],
             count: 0,
         };
         walk.inventory
@@ -190,11 +219,11 @@ impl Walk<'_> {
         loop {
             let (count, mut missing) = (self.tree.len(), Vec::new());
             for found in std::mem::take(&mut self.queue) {
-                match self.build(&found) {
+                match self.build(&found, None) {
                     Err(Stop::Missing(problem)) => missing.push((found, problem)),
                     result => {
                         is_pending |= matches!(result, Err(Stop::Pending));
-                        self.add(found, result.map_err(Stop::message));
+                        self.add(found, result);
                     }
                 }
             }
@@ -205,18 +234,22 @@ impl Walk<'_> {
                     self.check_creator(it.0.parent.as_deref(), &it.0.definition)
                         .is_err()
                 });
-                return missing.into_iter().for_each(|it| self.add(it.0, Err(it.1)));
+                return missing
+                    .into_iter()
+                    .for_each(|it| self.add(it.0, Err(Stop::Missing(it.1))));
             }
             self.uses_copies = is_stuck;
             self.queue.extend(missing.into_iter().map(|it| it.0));
         }
     }
 
+    /// With `stopped`, which is its name and any current build, it returns the build that is in effect.
     fn build(
         &mut self,
         Found {
             definition, parent, ..
         }: &Found,
+        stopped: Option<(&str, Option<Arc<Manifests>>)>,
     ) -> Result<Arc<Manifests>, Stop> {
         self.check_creator(parent.as_deref(), definition)
             .map_err(Stop::Missing)?;
@@ -230,9 +263,19 @@ impl Walk<'_> {
         };
         let arguments = [self.settings, definition.fingerprint, Fingerprint::of(&root_keys)];
         self.with_scope(|it, flags, scope| {
-            it.manifests.get(&arguments, scope, || {
-                manifests::translate(definition, root_keys, flags, scope, &mut it.interner)
-            })
+            let mut build = |scope: &Scope<'_>| {
+                it.manifests.get(&arguments, scope, || {
+                    manifests::translate(definition, root_keys, flags, scope, &mut it.interner)
+                })
+            };
+            let Some((name, current)) = stopped else {
+                return build(scope);
+            };
+            let found = scope
+                .inputs
+                .record(name, None)
+                .in_effect(current, |it| it.defines(), scope, build);
+            found.ok_or(Stop::Pending)
         })
     }
 
@@ -244,6 +287,7 @@ impl Walk<'_> {
             definition,
             position,
             parent,
+            ..
         }: Found,
     ) {
         let (held, problem) = match self.check_creator(parent.as_deref(), &definition) {
@@ -263,7 +307,7 @@ impl Walk<'_> {
             .and_modify(|it| it.holds.push(problem));
     }
 
-    fn add(&mut self, found: Found, built: Result<Arc<Manifests>, String>) {
+    fn add(&mut self, found: Found, built: Result<Arc<Manifests>, Stop>) {
         let name = Id::of(&found.definition).application(meta::name(self.root));
         if self.tree.contains_key(&name) {
             return self.add_duplicate(&name, found);
@@ -272,39 +316,45 @@ impl Walk<'_> {
             self.describe(&name, &found),
             self.translator.check(&found.definition),
         );
-        let built = built.and_then(|it| self.check_children(&application, &it.part).map(|()| it));
+        let is_pending = matches!(built, Err(Stop::Pending));
+        let built = built
+            .map_err(Stop::message)
+            .and_then(|it| self.check_children(&application, &it.part).map(|()| it));
         problems.extend(built.as_ref().err().cloned());
-        application.holds.extend(
-            problems
-                .iter()
-                .map(|it| about(&found.position, &found.definition, it)),
-        );
-        if let Ok(manifests) = built {
+        problems.iter().for_each(|it| application.hold(it));
+        let creator = account(&found.definition, &self.flags);
+        if let Ok(manifests) = &built {
             application.is_read = application.holds.is_empty() && !manifests.is_incomplete;
             application.holds.extend_from_slice(&manifests.holds);
+            application.health_checks = health_checks(&found.definition, &manifests.part);
             application.content.parts.push(Arc::clone(&manifests.part));
+            application.content.terms.service_account = creator.as_ref().map(Id::to_string);
             if found.parent.is_none() {
                 self.inventory = Inventory::default();
             }
-            let creator = account(&found.definition, &self.flags);
-            if application.is_read {
+        }
+        let (current, mut applied) = (built.ok(), None);
+        // Flux's flags come from the root's own directory, so nothing goes on without that.
+        if found.parent.is_some() && application.is_read && application.suspended_by.is_none() {
+            application.defines = current.as_ref().map(|it| it.defines());
+        } else if found.parent.is_some() && !is_pending {
+            applied = self.build(&found, Some((&name, current.clone()))).ok();
+        }
+        if let Some(manifests) = applied.as_ref().or(current.as_ref()) {
+            if application.is_read || applied.is_some() {
                 self.inventory.add(&manifests.entries, creator.as_ref());
             }
-            application.content.terms.service_account = creator.map(|it| it.to_string());
             self.count += manifests.part.definitions.len();
             let children = manifests
-                .part
-                .definitions
-                .iter()
-                .filter(|it| meta::kind(&it.0) == KUSTOMIZATION);
-            let children = children
-                .filter(|it| found.parent.is_some() || !is_same(&it.0, &found.definition))
-                .cloned();
-            self.queue.extend(children.map(|(definition, position)| Found {
-                definition,
-                position,
-                parent: Some(name.clone()),
-            }));
+                .children()
+                .filter(|it| found.parent.is_some() || !is_same(&it.0, &found.definition));
+            self.queue
+                .extend(children.cloned().map(|(definition, position)| Found {
+                    definition,
+                    position,
+                    parent: Some(name.clone()),
+                    is_applied: applied.is_some(),
+                }));
         }
         self.tree.insert(name, application);
     }
@@ -340,6 +390,7 @@ impl Walk<'_> {
             definition,
             position,
             parent: parent_name,
+            is_applied,
         }: &Found,
     ) -> Application {
         let (spec, parent) = (&definition["spec"], parent_name.as_ref().map(|it| &self.tree[it]));
@@ -367,14 +418,13 @@ impl Walk<'_> {
             content,
             holds: Vec::from_iter(
                 parent
-                    .filter(|it| !it.is_read)
+                    .filter(|it| !it.is_read && !is_applied)
                     .map(|it| format!("Kustomization {}, which defines it, is held", it.id())),
             ),
-
             suspended_by: parent
+                .filter(|_| !is_applied)
                 .and_then(|it| it.suspended_by.clone())
                 .or_else(|| is_suspended(definition).then(|| Feed::from_object(definition).to_string())),
-            health_checks: items(&spec["healthCheckExprs"]).cloned().collect(),
             ..Application::new(definition.clone(), position.clone())
         }
     }
@@ -495,9 +545,7 @@ impl Walk<'_> {
         for (application, requirements) in self.tree.values_mut().zip(all) {
             match requirements {
                 Ok(it) => application.content.terms.requires = it,
-                Err(it) => application
-                    .holds
-                    .push(about(&application.position, &application.definition, &it)),
+                Err(it) => application.hold(&it),
             }
             application.content.finish();
         }

@@ -1,6 +1,7 @@
 //! Reads the marks of other tools that neither a Source nor an apply may pass over: hooks and SOPS ciphertext. Pure.
 
 use fleet_api::feed::Feed;
+use fleet_api::hooks::{self, ARGOCD_HOOK, HELM_HOOK, Hook};
 use fleet_api::overrides::{Override, is_override};
 use fleet_api::resolver;
 use fleet_api::secret::{self, SOPS_CIPHERTEXT};
@@ -10,23 +11,6 @@ use serde_json::Value;
 
 use crate::Error;
 use crate::error::Failures;
-
-/// Argo CD's annotation that lists an object's hooks.
-pub const ARGO_HOOK: &str = "argocd.argoproj.io/hook";
-/// The same for Helm.
-pub const HELM_HOOK: &str = "helm.sh/hook";
-const DELETION_HOOKS: [&str; 4] = ["PreDelete", "PostDelete", "pre-delete", "post-delete"];
-
-/// Returns an object's hook annotations with their values. As in Argo CD, the first overrides the second.
-pub fn hooks(object: &Value) -> impl Iterator<Item = (&'static str, &str)> {
-    let keys = [ARGO_HOOK, HELM_HOOK].into_iter();
-    keys.filter_map(|it| Some((it, meta::annotation(object, it)?)))
-}
-
-/// Splits the value of a hook annotation.
-pub fn names(listed: &str) -> impl Iterator<Item = &str> {
-    listed.split(',').map(str::trim).filter(|it| !it.is_empty())
-}
 
 /// Returns the path of the first string in which `find` finds something, and what it has found.
 pub fn find_text<T>(value: &Value, find: &impl Fn(&str) -> Option<T>) -> Option<(String, T)> {
@@ -80,9 +64,10 @@ pub fn refuse_ciphertext(object: &Value) -> Result<(), String> {
 fn refuse(object: &Value) -> Result<(), String> {
     // Only a Source skips objects. To Flux, a hook is an ordinary object.
     if meta::label(object, fleet_api::flux::NAME_LABEL).is_none()
-        && let Some((key, listed)) = hooks(object).find(|it| !names(it.1).any(|it| it == "Skip"))
-        && let Some(hook) =
-            names(listed).find(|name| DELETION_HOOKS.iter().any(|it| it.eq_ignore_ascii_case(name)))
+        && let Some(key) = [ARGOCD_HOOK, HELM_HOOK].into_iter().find(|key| {
+            meta::annotation(object, key).is_some() && hooks::named(object, key).all(|it| it.0 != Hook::Skip)
+        })
+        && let Some((_, hook)) = hooks::named(object, key).find(|it| it.0 == Hook::Deletion)
     {
         return Err(format!(
             "annotation {key}: the hook {hook:?} is not supported, because it would be delivered at once; remove the object, \
@@ -128,17 +113,17 @@ mod tests {
             ),
             (
                 "Role",
-                hooks(json!({ARGO_HOOK: "PostDelete"})),
+                hooks(json!({ARGOCD_HOOK: "PostDelete"})),
                 "annotation argocd",
             ),
             (
                 "Job",
-                hooks(json!({HELM_HOOK: "post-delete", ARGO_HOOK: "Skip"})),
+                hooks(json!({HELM_HOOK: "post-delete", ARGOCD_HOOK: "Skip"})),
                 "annotation helm.sh/hook",
             ),
             (
                 "Job",
-                hooks(json!({HELM_HOOK: "pre-delete", ARGO_HOOK: "Sync"})),
+                hooks(json!({HELM_HOOK: "pre-delete", ARGOCD_HOOK: "Sync"})),
                 "",
             ),
             ("Job", hooks(json!({HELM_HOOK: "pre-upgrade"})), ""),

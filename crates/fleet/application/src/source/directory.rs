@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use distribution::attachment;
 use distribution::cluster_path::ClusterPath;
-use distribution::directories::{Directories, Listing, Object};
+use distribution::directories::{Directories, Hold, Listing, Object};
 use distribution::overrides::values_files;
 use distribution::variants::{self, Parameters, generated};
 use fleet_api::annotations::SKIP_VALIDATING;
@@ -63,6 +63,8 @@ pub struct Members {
     /// See [`Listing::cluster_ids`].
     pub cluster_ids: BTreeSet<String>,
     pub terms: fleet_api::roots::Terms,
+    /// Set if these are the objects that its clusters have, and keep for now.
+    pub hold: Option<Hold>,
 }
 
 impl Directory {
@@ -417,9 +419,18 @@ impl Application<'_> {
 
         for (path, members) in ordered {
             let result = members.clone().and_then(|it| {
-                union
-                    .add(variants::directory(path), checked.objects(&it)?)
-                    .map(|()| it)
+                match (
+                    checked
+                        .objects(&it)
+                        .and_then(|all| union.add(variants::directory(path), all)),
+                    &it.hold,
+                ) {
+                    (Err(_), Some(_)) => Ok(Members {
+                        hold: it.hold,
+                        ..Members::default()
+                    }),
+                    (result, _) => result.map(|()| it),
+                }
             });
             results.insert(path, result);
         }
@@ -450,7 +461,8 @@ impl Application<'_> {
         for (path, result) in results {
             let (members, error) = result.map_or_else(|it| (Members::default(), Some(it)), |it| (it, None));
             let mut listing = Listing {
-                error,
+                fails_wave: members.hold.as_ref().is_some_and(|it| it.fails_wave),
+                error: error.or(members.hold.map(|it| it.message)),
                 clusters: members.clusters,
                 cluster_ids: members.cluster_ids,
                 terms: directories.add_terms(members.terms),

@@ -109,7 +109,7 @@ impl Application<'_> {
         let (built, mut stored) = (self.variants(directory).await?, Variants::new());
         if resolver::varies_by_cluster(&Feed::all_from_spec(live)) {
             let all = self.directories().await?;
-            for (name, listing) in all.directories.iter().filter(|it| it.1.error.is_none()) {
+            for (name, listing) in all.directories.iter().filter(|it| it.1.is_known()) {
                 let objects = listing
                     .objects
                     .iter()

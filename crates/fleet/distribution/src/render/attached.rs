@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::object::{RenderCache, RenderedObject};
 use crate::attachment::Chunks;
-use crate::directories::Loaded;
+use crate::directories::{Hold, Loaded};
 use crate::feed::Feed;
 use crate::overrides::Applied;
 use crate::sync;
@@ -72,7 +72,7 @@ impl<'a> Attached<'a> {
         &self,
         cluster: Option<&Value>,
         is_going_back: &dyn Fn() -> bool,
-    ) -> Result<Selection<'_>, String> {
+    ) -> Result<Selection<'_>, Hold> {
         let Some(directories) = &self.directories else {
             let templates = self.templates.iter().filter(|it| resolver::is_object(it.0));
             return Ok(Selection {
@@ -82,8 +82,10 @@ impl<'a> Attached<'a> {
                 terms: None,
             });
         };
-        let (path, listing) =
-            directories.select(cluster.ok_or("the cluster is not known yet")?, is_going_back)?;
+        let (path, listing) = directories.select(
+            cluster.ok_or("the cluster is not known yet".to_owned())?,
+            is_going_back,
+        )?;
         Ok(Selection {
             templates: directories.templates(listing, self.templates),
             directory: Some(path),

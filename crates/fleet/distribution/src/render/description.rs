@@ -22,6 +22,7 @@ use super::base::{DescriptionKind, View, current_generic, truncate};
 use super::object::{Input, RenderedObject};
 use super::pack::{self, Item, PackError, TooLarge};
 use super::{retention, steps, team};
+use crate::directories::Hold;
 use crate::feed::Feed;
 use crate::labels as names;
 use crate::overrides::{self, Applied, OverrideError, Overrides, Problem, values_from};
@@ -45,7 +46,7 @@ pub(super) enum RenderError {
     #[error("{0}")]
     Terms(String),
     #[error("{0}")]
-    NoDirectory(String),
+    NoDirectory(Hold),
 }
 
 impl RenderError {
@@ -53,11 +54,13 @@ impl RenderError {
     pub(super) fn is_hold(&self) -> bool {
         matches!(
             self,
-            Self::NoDirectory(_)
-                | Self::Override(OverrideError {
-                    problem: Problem::NoValuesFile(_),
-                    ..
-                })
+            Self::NoDirectory(Hold {
+                fails_wave: false,
+                ..
+            }) | Self::Override(OverrideError {
+                problem: Problem::NoValuesFile(_),
+                ..
+            })
         )
     }
 }

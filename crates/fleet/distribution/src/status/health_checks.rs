@@ -93,8 +93,16 @@ pub(super) fn evaluate(
     meta::ensure_metadata(&mut object)
         .insert("generation".to_owned(), json!(entry.generation().unwrap_or(1)));
     object["status"] = entry.observed_status().clone();
-    let variables =
-        ["apiVersion", "kind", "metadata", "spec", "status"].map(|it| (it, Binding::Value(&object[it])));
+    let usual = ["apiVersion", "kind", "metadata", "spec", "status"];
+    let others = entries(&object)
+        .map(|it| it.0.as_str())
+        .filter(|it| !usual.contains(it));
+    let variables = Vec::from_iter(
+        usual
+            .into_iter()
+            .chain(others)
+            .map(|it| (it, Binding::Value(&object[it]))),
+    );
     for field in EXPRESSIONS.into_iter().filter(|it| !rule[it].is_null()) {
         let expression = text(&rule[field]).trim();
         match Program::parse(expression).and_then(|it| it.evaluate(&variables, None, &mut Budget::default()))

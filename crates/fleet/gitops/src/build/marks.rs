@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use application::manifest::marks::{ARGO_HOOK, HELM_HOOK, find_text, hooks, names, refuse_ciphertext};
+use application::manifest::marks::{find_text, refuse_ciphertext};
 use application::source::Directory;
 use fleet_api::annotations::KEEP;
 use fleet_api::data::{has_flux_mark, has_prune_guard, ignore_content, is_skipped_by_flux};
 use fleet_api::feed::Feed;
+use fleet_api::hooks::{self, ARGOCD_HOOK, HELM_HOOK, Hook, WAVES};
 use fleet_api::run::{self, RUN, RUN_ONCE, STEP, When};
 use machinery::json::entries;
 use machinery::meta;
@@ -15,8 +16,7 @@ use serde_json::Value;
 use super::Problems;
 use super::foreign::FLUX_DOMAIN;
 
-const ARGO_WAVE: &str = "argocd.argoproj.io/sync-wave";
-const HELM_WEIGHT: &str = "helm.sh/hook-weight";
+const ARGOCD_WAVE: &str = WAVES[0];
 
 /// The kinds that a `SyncFail` Job may need, and that do nothing by themselves.
 const PASSIVE_KINDS: [&str; 7] = [
@@ -29,46 +29,29 @@ const PASSIVE_KINDS: [&str; 7] = [
     "ServiceAccount",
 ];
 
-/// What a hook asks for. Of several on one object, the greatest counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Hook {
-    Test,
-    Ordinary,
-    Before,
-    After,
-    Failure,
-    Skip,
-}
-
-/// Reads an object's hooks. As in Argo CD, its own annotation overrides Helm's.
-fn hook(object: &Value) -> Result<Hook, String> {
-    let Some((key, listed)) = hooks(object).next() else {
-        return Ok(Hook::Ordinary);
-    };
-    let parse = |name: &str| match (key, name) {
-        (ARGO_HOOK, "PreSync") | (HELM_HOOK, "pre-install" | "pre-upgrade") => Ok(Hook::Before),
-        (ARGO_HOOK, "PostSync") | (HELM_HOOK, "post-install" | "post-upgrade") => {
-            Ok(if run::is_job(object) {
-                Hook::After
-            } else {
-                Hook::Ordinary
-            })
-        }
-        (ARGO_HOOK, "Sync") | (HELM_HOOK, "crd-install") => Ok(Hook::Ordinary),
-        (ARGO_HOOK, "SyncFail") if run::is_job(object) => Ok(Hook::Failure),
-        (ARGO_HOOK, "SyncFail") if PASSIVE_KINDS.contains(&meta::kind(object)) => Ok(Hook::Ordinary),
-        (ARGO_HOOK, "Skip") => Ok(Hook::Skip),
-        (HELM_HOOK, "test" | "test-success" | "test-failure") => Ok(Hook::Test),
-        _ => Err(format!(
+/// Returns the one hook that a Source makes of an object's hooks. `None` stands for an ordinary object.
+fn hook(object: &Value) -> Result<Option<Hook>, String> {
+    let (key, is_job) = (hooks::key_of(object), run::is_job(object));
+    let reduce = |(hook, name)| match hook {
+        Hook::Test | Hook::PreSync | Hook::Skip => Ok(Some(hook)),
+        Hook::PostSync | Hook::SyncFail if is_job => Ok(Some(hook)),
+        Hook::SyncFail if PASSIVE_KINDS.contains(&meta::kind(object)) => Ok(None),
+        Hook::Sync | Hook::PostSync => Ok(None),
+        Hook::SyncFail | Hook::Deletion | Hook::Unknown => Err(format!(
             "annotation {key}: the hook {name:?} is not supported, because a Source runs only Jobs, and only around a delivery; \
-             remove the hook's object, or annotate it with {ARGO_HOOK}: Skip"
+             remove the hook's object, or annotate it with {ARGOCD_HOOK}: Skip"
         )),
     };
-    let hooks = names(listed).map(parse).collect::<Result<Vec<_>, _>>()?;
-    let hook = hooks.iter().max().copied().unwrap_or(Hook::Ordinary);
-    if hook == Hook::After && hooks.contains(&Hook::Before)
-        || hook == Hook::Failure && hooks.iter().any(|it| *it != hook)
+    let all = hooks::of(object).map(reduce).collect::<Result<Vec<_>, _>>()?;
+    let hook = all
+        .iter()
+        .max_by_key(|it| (**it != Some(Hook::Test), **it))
+        .copied()
+        .flatten();
+    if hook == Some(Hook::PostSync) && all.contains(&Some(Hook::PreSync))
+        || hook == Some(Hook::SyncFail) && all.iter().any(|it| *it != hook)
     {
+        let listed = meta::annotation(object, key).unwrap_or_default();
         return Err(format!(
             "annotation {key}: {listed:?} runs it at two points of a delivery; make two Jobs of it"
         ));
@@ -78,9 +61,9 @@ fn hook(object: &Value) -> Result<Hook, String> {
 
 /// Returns whether Helm would run a hook's Job at the install, and at no upgrade.
 fn is_install_only(object: &Value) -> bool {
-    let is_for_install =
-        |(key, listed)| key == HELM_HOOK && !names(listed).any(|it| it.ends_with("-upgrade"));
-    run::is_job(object) && hooks(object).next().is_some_and(is_for_install)
+    run::is_job(object)
+        && hooks::key_of(object) == HELM_HOOK
+        && !hooks::of(object).any(|it| it.1.ends_with("-upgrade"))
 }
 
 /// Returns the first `${NAME}` in a text, which may have a default as in `${NAME:=1}`. Flux changes `$${NAME}` too.
@@ -143,16 +126,16 @@ pub(crate) fn check_release(objects: &[Value]) -> Result<Vec<String>, Problems> 
         if let Some(advice) = foreign_advice(meta::api_version(object), meta::kind(object)) {
             warn(advice.to_owned());
         }
-        if let Some(hook) = mark(ARGO_HOOK).filter(|it| *it != "Sync") {
-            let problem = format!("Helm ignores {ARGO_HOOK}: {hook}, and installs it with the rest");
+        if let Some(hook) = mark(ARGOCD_HOOK).filter(|it| *it != "Sync") {
+            let problem = format!("Helm ignores {ARGOCD_HOOK}: {hook}, and installs it with the rest");
             if ["Delete", "Fail", "Skip"].iter().any(|it| hook.contains(it)) {
                 let message = format!("{}: {problem}; add {HELM_HOOK}, or remove it", title(object));
                 problems.add(Problems::of_object(Feed::from_object(object), message));
             }
             warn(format!("{problem}; {advice}"));
-        } else if mark(ARGO_WAVE).is_some_and(|it| it != "0") {
+        } else if mark(ARGOCD_WAVE).is_some_and(|it| it != "0") {
             warn(format!(
-                "Helm ignores {ARGO_WAVE}, and installs by kind; to order objects, use {HELM_HOOK}"
+                "Helm ignores {ARGOCD_WAVE}, and installs by kind; to order objects, use {HELM_HOOK}"
             ));
         }
     }
@@ -169,7 +152,7 @@ fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String
         .iter()
         .filter(|it| meta::annotation(it, STEP).is_none())
         .filter_map(|object| {
-            let key = [ARGO_WAVE, HELM_WEIGHT]
+            let key = WAVES
                 .into_iter()
                 .find(|it| meta::annotation(object, it).is_some_and(|it| it != "0"))?;
             Some(format!("{} has {key}", title(object)))
@@ -199,7 +182,7 @@ fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String
         .into_iter()
         .filter_map(|it| summarize(it.1.into_iter(), it.0));
     let is_sync_hook = |it: &&Value| {
-        run::is_job(it) && When::of(it).is_none() && meta::annotation(it, ARGO_HOOK) == Some("Sync")
+        run::is_job(it) && When::of(it).is_none() && meta::annotation(it, ARGOCD_HOOK) == Some("Sync")
     };
     let repeat =
         format!("this Sync hook runs again only when it changes; to run it for each revision, add {RUN}");
@@ -235,31 +218,25 @@ pub(crate) fn translate(mut directory: Directory, has_flux: bool) -> Result<Dire
     for mut object in std::mem::take(&mut directory.objects) {
         let name = title(&object);
         let failed = |problem| Problems::of_object(Feed::from_object(&object), format!("{name}: {problem}"));
-        let is_disabled = is_skipped_by_flux(&object);
-        let hook = if is_disabled {
-            Hook::Skip
+        let hook = if is_skipped_by_flux(&object) {
+            Some(Hook::Skip)
         } else {
-            problems
-                .record(hook(&object).map_err(failed))
-                .unwrap_or(Hook::Ordinary)
+            problems.record(hook(&object).map_err(failed)).flatten()
         };
-        let when = match hook {
-            Hook::Skip | Hook::Test => {
-                tests.extend((hook == Hook::Test).then(|| format!("{name} is a Helm test")));
-                directory.skipped.push(object);
-                continue;
-            }
-            Hook::Before => Some(When::Before),
-            Hook::After => Some(When::After),
-            Hook::Failure => Some(When::Failure),
-            Hook::Ordinary => None,
-        };
+        if let Some(Hook::Skip | Hook::Test) = hook {
+            tests.extend((hook == Some(Hook::Test)).then(|| format!("{name} is a Helm test")));
+            directory.skipped.push(object);
+            continue;
+        }
         problems.record(
             refuse_ciphertext(&object)
                 .map_err(|it| format!("{it}; see --decryption-secret"))
                 .map_err(failed),
         );
-        if let Some(when) = when.filter(|_| meta::annotation(&object, RUN).is_none()) {
+        if let Some(when) = hook
+            .and_then(Hook::when)
+            .filter(|_| meta::annotation(&object, RUN).is_none())
+        {
             meta::set_annotation(&mut object, RUN, when.as_str());
             if is_install_only(&object) && meta::annotation(&object, RUN_ONCE).is_none() {
                 meta::set_annotation(&mut object, RUN_ONCE, "true");
@@ -322,13 +299,13 @@ mod tests {
     fn what_helm_ignores_in_a_chart_is_reported() {
         let job = |annotations| json!({"kind": "Job", "metadata": {"name": "x", "annotations": annotations}});
         for (object, expected) in [
-            (job(json!({ARGO_HOOK: "PreSync"})), "Ok([\"Job x: Helm ignores"),
-            (job(json!({ARGO_HOOK: "PreDelete"})), "Err("),
+            (job(json!({ARGOCD_HOOK: "PreSync"})), "Ok([\"Job x: Helm ignores"),
+            (job(json!({ARGOCD_HOOK: "PreDelete"})), "Err("),
             (
-                job(json!({ARGO_HOOK: "PreDelete", HELM_HOOK: "pre-delete"})),
+                job(json!({ARGOCD_HOOK: "PreDelete", HELM_HOOK: "pre-delete"})),
                 "Ok([])",
             ),
-            (job(json!({ARGO_WAVE: "-1"})), "installs by kind"),
+            (job(json!({ARGOCD_WAVE: "-1"})), "installs by kind"),
             (
                 json!({"apiVersion": "argoproj.io/v1alpha1", "kind": "Application"}),
                 "--from argocd",
@@ -350,7 +327,7 @@ mod tests {
     fn a_hook_that_also_runs_at_upgrades_does_not_run_once() {
         for annotations in [
             json!({HELM_HOOK: "pre-install,pre-upgrade"}),
-            json!({HELM_HOOK: "pre-install", ARGO_HOOK: "PreSync"}),
+            json!({HELM_HOOK: "pre-install", ARGOCD_HOOK: "PreSync"}),
         ] {
             let job =
                 json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"annotations": annotations}});
@@ -365,8 +342,8 @@ mod tests {
             "kustomize.toolkit.fluxcd.io/ssa",
         );
         for (kind, annotations, expected) in [
-            ("Job", json!({ARGO_HOOK: "PreSync"}), "run=before"),
-            ("Job", json!({ARGO_HOOK: "PostSync"}), "run=after"),
+            ("Job", json!({ARGOCD_HOOK: "PreSync"}), "run=before"),
+            ("Job", json!({ARGOCD_HOOK: "PostSync"}), "run=after"),
             (
                 "Job",
                 json!({HELM_HOOK: "pre-install, pre-upgrade"}),
@@ -375,13 +352,13 @@ mod tests {
             ("Job", json!({HELM_HOOK: "post-upgrade,test"}), "run=after"),
             (
                 "Job",
-                json!({HELM_HOOK: "pre-delete", ARGO_HOOK: "Skip"}),
+                json!({HELM_HOOK: "pre-delete", ARGOCD_HOOK: "Skip"}),
                 "skipped",
             ),
-            ("Job", json!({ARGO_HOOK: "PreSync", RUN: "after"}), "run=after"),
+            ("Job", json!({ARGOCD_HOOK: "PreSync", RUN: "after"}), "run=after"),
             (
                 "Job",
-                json!({ARGO_HOOK: "Sync"}),
+                json!({ARGOCD_HOOK: "Sync"}),
                 "Job x: this Sync hook runs again only",
             ),
             (
@@ -389,12 +366,12 @@ mod tests {
                 json!({HELM_HOOK: "pre-install,post-install"}),
                 "run=before",
             ),
-            ("Store", json!({ARGO_HOOK: "PreSync"}), "run=before"),
-            ("Role", json!({ARGO_HOOK: "PostSync,SyncFail"}), ""),
-            ("Job", json!({ARGO_HOOK: "SyncFail"}), "run=failure"),
+            ("Store", json!({ARGOCD_HOOK: "PreSync"}), "run=before"),
+            ("Role", json!({ARGOCD_HOOK: "PostSync,SyncFail"}), ""),
+            ("Job", json!({ARGOCD_HOOK: "SyncFail"}), "run=failure"),
             (
                 "Job",
-                json!({ARGO_HOOK: "PostSync,SyncFail"}),
+                json!({ARGOCD_HOOK: "PostSync,SyncFail"}),
                 "Job x: annotation argocd",
             ),
             (
@@ -409,12 +386,12 @@ mod tests {
             ),
             (
                 "Job",
-                json!({ARGO_HOOK: "PreDelete"}),
+                json!({ARGOCD_HOOK: "PreDelete"}),
                 "Job x: annotation argocd.argoproj.io/hook: the hook \"PreDelete\"",
             ),
             (
                 "Pod",
-                json!({ARGO_HOOK: "SyncFail"}),
+                json!({ARGOCD_HOOK: "SyncFail"}),
                 "Pod x: annotation argocd.argoproj.io/hook: the hook \"SyncFail\"",
             ),
             (
@@ -433,7 +410,7 @@ mod tests {
             ),
             (
                 "Role",
-                json!({ARGO_WAVE: "-1"}),
+                json!({ARGOCD_WAVE: "-1"}),
                 "Role x has argocd.argoproj.io/sync-wave: objects are applied by kind",
             ),
             (

@@ -324,7 +324,16 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Pr
     })
 }
 
+/// Refuses what causes a warning, such as a duplicate key after a bad merge.
 fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
+    let warning = std::cell::Cell::new(None);
+    let objects = parse_leniently(name, bytes, &|it| {
+        warning.set(it.split(';').next().map(str::to_owned))
+    });
+    warning.take().map_or(objects, Err)
+}
+
+fn parse_leniently(name: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>, String> {
     // Repositories hold JSON for other tools, such as `renovate.json`.
     let is_foreign = |it: Value| it.get("kind").is_none() && !it.to_string().contains("\"apiVersion\":");
     if serde_json::from_slice(bytes).is_ok_and(is_foreign) {
@@ -341,14 +350,7 @@ fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
     {
         return Err(format!("{name}: {remedy}"));
     }
-    // Nobody would see a warning, such as the one for a duplicate key after a bad merge.
-    let warning = std::cell::Cell::new(None);
-    let objects = application::manifest::parse(name, bytes, &|it| {
-        warning.set(it.split(';').next().map(str::to_owned))
-    });
-    warning
-        .take()
-        .map_or(objects.map_err(|error| error.to_string()), Err)
+    application::manifest::parse(name, bytes, warn).map_err(|it| it.to_string())
 }
 
 pub(crate) fn too_large(path: &Path) -> String {

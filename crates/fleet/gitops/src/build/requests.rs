@@ -176,7 +176,10 @@ async fn manifests(
 ) -> Result<Built, Problems> {
     let (shared, name, mut warnings) = (repo.clone(), directory.display().to_string(), BTreeSet::new());
     let (objects, files) = match tool::blocking(move || Ok(prepare(&shared, &directory))).await?? {
-        Prepared::Plain(objects, files) => (objects, files),
+        Prepared::Plain(objects, files, own) => {
+            warnings = own;
+            (objects, files)
+        }
         Prepared::Staged(mut stage) => {
             if stage.has_charts {
                 warnings.insert(format!("{name}: its charts are rendered without the cluster's version and APIs; set kubeVersion and apiVersions for one that reads them"));

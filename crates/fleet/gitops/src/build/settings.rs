@@ -52,12 +52,22 @@ impl Settings {
 
     /// Sources have stored these digests, so a new setting must change nothing while it is unset.
     pub(crate) fn digest(&self) -> String {
+        // The pattern names every field, so that none is forgotten. An application's name never changes.
+        let Self {
+            name: _,
+            namespace: _,
+            path,
+            default_namespace,
+            remotes,
+            charts_as_objects,
+            decryption,
+        } = self;
         let optional = [
-            (!self.remotes.is_empty()).then(|| json!({"remotes": self.remotes})),
-            self.charts_as_objects.then(|| json!({"chartMode": "objects"})),
-            self.decryption.as_ref().map(|it| json!({"decryption": it})),
+            (!remotes.is_empty()).then(|| json!({"remotes": remotes})),
+            charts_as_objects.then(|| json!({"chartMode": "objects"})),
+            decryption.as_ref().map(|it| json!({"decryption": it})),
         ];
-        let all = [json!(self.path), json!(self.default_namespace)]
+        let all = [json!(path), json!(default_namespace)]
             .into_iter()
             .chain(optional.into_iter().flatten());
         format!("{:016x}", clock::fnv1a(Value::from_iter(all).to_string().bytes()))

@@ -50,7 +50,7 @@ pub async fn expand_checkout(
     crate::dry_run::expand(
         hub,
         root,
-        reference,
+        &crate::Target::new(reference, ""),
         files(root, directory, context).await?,
         context,
     )

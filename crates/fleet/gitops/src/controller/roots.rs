@@ -41,7 +41,7 @@ impl Published {
                 (
                     &it.digest,
                     &it.holds,
-                    &it.release_holds,
+                    &it.partial_holds,
                     &it.source,
                     &it.suspended_by,
                 )

@@ -31,7 +31,7 @@ impl Pass<'_> {
             return Err(Stop::Busy);
         } else if let Some(definition) = &planned.suspended_by {
             return Err(Stop::Blocked(
-                Reason::Suspended.with(format!("{definition} is suspended in the repository")),
+                Reason::Suspended.with(format!("{definition} is suspended")),
             ));
         } else if !planned.holds.is_empty() {
             return Err(Stop::Blocked(
@@ -53,12 +53,12 @@ impl Pass<'_> {
             requested,
         )
         .await?;
-        if planned.release_holds.is_empty() {
+        if planned.partial_holds.is_empty() {
             return Ok(());
         }
         Err(Stop::Blocked(
             Reason::Held
-                .with(planned.release_holds.join("\nerror: "))
+                .with(planned.partial_holds.join("\nerror: "))
                 .at(target),
         ))
     }

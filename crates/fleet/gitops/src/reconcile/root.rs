@@ -22,7 +22,7 @@ use crate::fetch::refs::Target;
 use crate::plan::AppliedCommit;
 use crate::plan::status::{self, Reason};
 use crate::remotes::Attempt;
-use crate::roots::{Applications, Copies, Expander, Expansion, Live};
+use crate::roots::{Applications, Copies, Expander, Expansion, Live, Records};
 
 /// One reading of a root's commit, copies and remotes. It lasts until the next commit, request or interval.
 struct Round {
@@ -62,6 +62,10 @@ pub(super) struct RootState {
 }
 
 impl Pass<'_> {
+    fn records(&self) -> Records {
+        Records::new(&self.reconciler.applications_of(self.key))
+    }
+
     /// Starts a round if one is due. A poll needs no expansion if nothing but a commit can change it.
     async fn next_round(&self, state: &mut RootState, remote: &Remote<'_>) -> Result<Round, Stop> {
         let (target, requested) = (
@@ -91,7 +95,13 @@ impl Pass<'_> {
         let mut last = state
             .round
             .take()
-            .filter(|it| it.target == *target && it.requested == requested && it.clusters == clusters);
+            .filter(|it| it.target == *target && it.requested == requested && it.clusters == clusters)
+            .filter(|it| {
+                it.expansion
+                    .iter()
+                    .flat_map(|it| &it.records)
+                    .all(|it| *it == self.records())
+            });
         if let Some(round) =
             last.take_if(|it| it.expansion.is_none() || it.began.elapsed() < remote.spec.interval * 9 / 10)
         {
@@ -133,10 +143,11 @@ impl Pass<'_> {
             .expander
             .expand(
                 self.source,
-                &checkout.target.reference,
+                &checkout.target,
                 repo,
                 &context,
                 &round.copies,
+                &self.records(),
             )
             .await;
         let waits = self.yield_to_downloads(&attempt);

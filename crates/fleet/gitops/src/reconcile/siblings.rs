@@ -205,7 +205,7 @@ impl Scan<'_> {
             let progress = reconciler.outdated(planned).map(|it| it.progress);
             let is_stuck = progress
                 .is_some_and(|it| is_held || matches!(it, Progress::Failed | Progress::Suspended))
-                || !planned.release_holds.is_empty();
+                || !planned.partial_holds.is_empty();
             if is_stuck && all.is_final(name) {
                 if ids
                     .as_ref()

@@ -20,7 +20,7 @@ use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use super::selector::narrow;
-use super::{Expansion, default_project, record, releases};
+use super::{Expansion, default_project, parents, record, releases};
 
 /// What the hub has of an application.
 #[derive(Default)]
@@ -37,6 +37,16 @@ pub(super) enum Presence<'a> {
     Unknown(String),
 }
 
+impl Presence<'_> {
+    fn is_deliverable(&self) -> bool {
+        match self {
+            Self::Defined(it) => it.holds.is_empty() && it.suspended_by.is_none(),
+            Self::Absent => true,
+            Self::Unknown(_) => false,
+        }
+    }
+}
+
 /// What a root wants of one application.
 pub struct Planned {
     pub source: Value,
@@ -45,8 +55,8 @@ pub struct Planned {
     pub digest: Digest,
     /// Why it keeps what it runs in all its clusters.
     pub holds: Vec<String>,
-    /// Why single releases do, while the rest is delivered.
-    pub release_holds: Vec<String>,
+    /// Why single clusters or releases do, while the rest is delivered.
+    pub partial_holds: Vec<String>,
     /// Set if it is suspended in all directories that have it.
     pub suspended_by: Option<String>,
     /// The directories of its clusters.
@@ -58,9 +68,9 @@ pub struct Planned {
 }
 
 impl Planned {
-    /// Returns the holds of the application and of its releases.
+    /// Returns the holds of the application and of its parts.
     pub fn problems(&self) -> Vec<String> {
-        [&self.holds[..], &self.release_holds].concat()
+        [&self.holds[..], &self.partial_holds].concat()
     }
 
     /// Returns whether its Source has the planned path and clusters.
@@ -294,10 +304,12 @@ impl Applications {
                     .is_some_and(|it| it.matches(|key| fleet_api::clusters::label(cluster, key)))
         };
         let is_settled = Health::of(&live.source) == Health::Ready
+            && !view.status().revision().correction().is_present()
             && view.status().revision().rendered_digest() == self.digest(name, &stored.ancestors).to_string();
         let (mut selected, mut defined, mut unknown, mut directories) =
             (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
-        let (variants, mut is_leaving) = (BTreeMap::from_iter(self.variants(name)), false);
+        let variants = BTreeMap::from_iter(self.variants(name));
+        let (mut is_leaving, mut may_deliver) = (false, false);
         for (directory, clusters) in clusters {
             let existing = directory
                 .as_ref()
@@ -307,6 +319,7 @@ impl Applications {
             let is_defined = existing.is_some_and(|it| variants.contains_key(it.as_str()));
             let mut own = Vec::from_iter(clusters.iter().copied().filter(|it| is_defined || may_run_in(it)));
             is_leaving |= !is_defined && !own.is_empty();
+            let is_free = presence.as_ref().is_some_and(Presence::is_deliverable);
             match presence {
                 Some(Presence::Defined(application)) => defined.push(application),
                 Some(Presence::Absent)
@@ -318,6 +331,7 @@ impl Applications {
                 Some(Presence::Absent | Presence::Unknown(_)) | None => {}
             }
             directories.extend(directory.iter().filter(|_| !own.is_empty()).cloned());
+            may_deliver |= is_free && !own.is_empty();
             selected.extend(own);
         }
         if selected.is_empty() {
@@ -330,46 +344,41 @@ impl Applications {
         );
         let definition = record::update(meta::name(&self.root), stored, &own, is_settled, &self.expansion);
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
-        let mut holds = unknown;
-        let mut release_holds = Vec::new();
+        let (mut holds, mut partial_holds) = (unknown, Vec::new());
         for application in &active {
             add_new(&mut holds, &application.holds);
-            add_new(&mut release_holds, &application.release_holds);
+            add_new(&mut partial_holds, &application.release_holds);
+        }
+        if may_deliver {
+            partial_holds.splice(..0, std::mem::take(&mut holds));
         }
         let requirements = active
             .iter()
             .flat_map(|it| &it.content.terms.requires)
             .filter(|it| !it.initially);
-        let mut source = self.source(
-            name,
-            &definition,
-            &narrow(&self.root, &selected, clusters.values().flatten().copied()),
+        let narrowed = narrow(&self.root, &selected, clusters.values().flatten().copied());
+        let mut source = self.source(name, &live.source, &definition, &narrowed);
+        let awaits_sync = parents::record(
+            &mut source,
+            &live.source,
+            &own,
+            is_settled,
+            &self.expansion.commit,
         );
-        let current = live.source.is_null().then(|| TRANSLATION.to_string());
-        if let Some(first) = meta::annotation(&live.source, FIRST_TRANSLATION).or(current.as_deref()) {
-            meta::set_annotation(&mut source, FIRST_TRANSLATION, first);
-        }
-        let mut rules = Source::view(&self.root)
-            .spec()
-            .health_check_exprs()
-            .as_slice()
-            .to_vec();
-        defined
-            .iter()
-            .for_each(|it| add_new(&mut rules, &it.health_checks));
-        if !holds.is_empty() {
-            rules = view.spec().health_check_exprs().as_slice().to_vec();
-        }
+        let rules = match holds[..] {
+            [] => self.health_checks(&defined),
+            _ => view.spec().health_check_exprs().as_slice().to_vec(),
+        };
         if !rules.is_empty() {
             source["spec"]["healthCheckExprs"] = rules.into();
         }
         Some(Planned {
             source,
-            is_transitional: is_leaving || !definition.kept.is_empty(),
+            is_transitional: is_leaving || awaits_sync || !definition.kept.is_empty(),
             digest: self.digest(name, &definition.ancestors),
             definition,
             holds,
-            release_holds,
+            partial_holds,
             suspended_by: defined
                 .first()
                 .filter(|_| active.is_empty())
@@ -379,8 +388,20 @@ impl Applications {
         })
     }
 
+    fn health_checks(&self, defined: &[&Application]) -> Vec<Value> {
+        let mut rules = Source::view(&self.root)
+            .spec()
+            .health_check_exprs()
+            .as_slice()
+            .to_vec();
+        defined
+            .iter()
+            .for_each(|it| add_new(&mut rules, &it.health_checks));
+        rules
+    }
+
     /// Controllers that know no roots refuse its URL, and so change nothing.
-    fn source(&self, name: &str, definition: &Definition, selector: &Value) -> Value {
+    fn source(&self, name: &str, live: &Value, definition: &Definition, selector: &Value) -> Value {
         let (root, spec) = (&self.root, Source::view(&self.root).spec());
         let owner = json!({
             "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "name": meta::name(root), "uid": meta::uid(root), "controller": true,
@@ -396,6 +417,10 @@ impl Applications {
                 "clusterSelector": selector, "definition": definition,
             },
         });
+        let current = live.is_null().then(|| TRANSLATION.to_string());
+        if let Some(first) = meta::annotation(live, FIRST_TRANSLATION).or(current.as_deref()) {
+            meta::set_annotation(&mut source, FIRST_TRANSLATION, first);
+        }
         if !self.definers.is_empty() {
             meta::set_annotation(&mut source, default_project::DEFINED_BY, &self.definers.join(","));
         }

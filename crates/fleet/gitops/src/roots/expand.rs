@@ -2,19 +2,24 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use adoption::argocd::{self, Instance, Translation};
 use adoption::flux;
+use adoption::parents::Record;
 use adoption::{Application, Built, Fingerprint, Id, Inputs, Interner, Object, Request, Tree};
 use clock::MutexExt as _;
 use distribution::cluster_path::ClusterPath;
+use distribution::status::validate_health_checks;
 use distribution::variants;
 use fleet_api::sources::{Source, SourceFormat};
 use futures::{FutureExt as _, StreamExt as _};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Copies;
+use super::Records;
+use crate::Target;
 use crate::build::files::Files;
 use crate::build::inputs::matches;
 use crate::build::requests::{self, Outcome};
@@ -37,6 +42,9 @@ pub struct Expansion {
     pub(crate) pending: BTreeSet<String>,
     /// Whether the same commit may have another result later, because a build has remotes or has failed.
     pub(crate) is_volatile: bool,
+    /// The records of parents, if it depends on them.
+    pub(crate) records: Option<Records>,
+    pub(super) commit: String,
     pub(super) repo: Files,
     /// See [`Self::written`], by path.
     written: Mutex<BTreeMap<String, Arc<[Value]>>>,
@@ -114,6 +122,10 @@ struct Directory<'a> {
     cluster: Option<&'a str>,
     results: &'a Results,
     copies: &'a Copies,
+    /// Its key in [`Expansion::directories`].
+    key: &'a str,
+    records: &'a Records,
+    has_read_records: &'a AtomicBool,
     lacking: RefCell<Requests>,
 }
 
@@ -134,6 +146,11 @@ impl Inputs for Directory<'_> {
     fn copy(&self, kind: &str, id: &Id) -> Option<Object> {
         self.copies.get(kind, id, self.name, self.cluster)
     }
+
+    fn record(&self, application: &str, cluster: Option<&str>) -> Record<'_> {
+        self.has_read_records.store(true, Ordering::Relaxed);
+        self.records.get(application, cluster.unwrap_or(self.key))
+    }
 }
 
 /// Returns all directories that a root's path can name.
@@ -151,6 +168,17 @@ fn directories(root: &Value, repo: &Files) -> Result<Vec<String>, String> {
     Ok(Vec::from_iter(names))
 }
 
+/// The hub would refuse the Source of an application with an invalid health rule, and with that the root's commit.
+fn hold_invalid_rules(mut tree: Tree) -> Tree {
+    for application in tree.values_mut().filter(|it| !it.health_checks.is_empty()) {
+        if let Err(problem) = validate_health_checks(&json!(application.health_checks).to_string()) {
+            application.health_checks.clear();
+            application.hold(&format!("spec.healthCheckExprs: {problem}"));
+        }
+    }
+    tree
+}
+
 impl Expander {
     /// Must precede another commit or attempt.
     pub(crate) fn invalidate(&mut self) {
@@ -159,15 +187,17 @@ impl Expander {
             .extend(results.filter_map(|it| Some((it.0, it.1.ok()?))));
     }
 
-    /// If a directory is pending, so is the context's attempt. `reference` is the commit's branch or tag.
+    /// If a directory is pending, so is the context's attempt.
     pub(crate) async fn expand(
         &mut self,
         root: &Value,
-        reference: &str,
+        target: &Target,
         repo: Files,
         context: &Context,
         copies: &Copies,
+        records: &Records,
     ) -> Result<Expansion, String> {
+        let (reference, has_read_records) = (&*target.reference, &AtomicBool::new(false));
         let is_argocd = Source::view(root).spec().format() == SourceFormat::Argocd;
         let instances = if is_argocd {
             super::instances::of(root, &context.clusters)?
@@ -200,6 +230,9 @@ impl Expander {
                         cluster: cluster.as_deref(),
                         results: &self.results,
                         copies,
+                        key: &name,
+                        records,
+                        has_read_records,
                         lacking: RefCell::default(),
                     };
                     if let Some(instance) = instances.get(&name).map(Result::as_ref) {
@@ -208,10 +241,8 @@ impl Expander {
                             .and_then(|it| self.argocd.translate(root, reference, it, &inputs));
                         all.add_instance(&name, instance.ok(), result);
                     } else {
-                        all.directories.insert(
-                            name.clone(),
-                            self.flux.translate(root, reference, directory, &inputs),
-                        );
+                        let tree = self.flux.translate(root, reference, directory, &inputs);
+                        all.directories.insert(name.clone(), tree.map(hold_invalid_rules));
                     }
                     inputs.lacking.take()
                 };
@@ -245,6 +276,8 @@ impl Expander {
         Ok(Expansion {
             pending,
             is_volatile,
+            records: has_read_records.load(Ordering::Relaxed).then(|| records.clone()),
+            commit: target.id.clone(),
             repo,
             ..all
         })

@@ -4,10 +4,12 @@
 //! application gets, and is pure. The root writes their Sources, and each of those applies its share.
 
 mod applications;
+mod conflicts;
 mod default_project;
 mod expand;
 mod hub_values;
 mod instances;
+mod parents;
 mod record;
 pub(crate) mod releases;
 mod selector;
@@ -19,3 +21,4 @@ pub use self::applications::{Applications, Live, Planned};
 pub(crate) use self::expand::Expander;
 pub use self::expand::Expansion;
 pub use self::hub_values::Copies;
+pub(crate) use self::parents::Records;

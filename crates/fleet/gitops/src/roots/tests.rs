@@ -9,7 +9,7 @@ use machinery::meta;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
-use super::{Applications, Copies, Expander, Live};
+use super::{Applications, Copies, Expander, Live, Records};
 use crate::Context;
 use crate::build::files::{Files, tests::commit};
 
@@ -94,7 +94,14 @@ impl Hub {
         self.expander.invalidate();
         let expansion = self
             .expander
-            .expand(&root, "", repo, &context, &Copies::default())
+            .expand(
+                &root,
+                &crate::Target::new("", ""),
+                repo,
+                &context,
+                &Copies::default(),
+                &Records::new(&self.live),
+            )
             .await
             .unwrap();
         Applications::new(&root, expansion.into(), &context.clusters, &self.live)
@@ -103,7 +110,7 @@ impl Hub {
     /// Also makes the applications Ready.
     async fn deliver(&mut self, directories: &[(&str, String)]) -> Applications {
         let all = self.plan(directories).await;
-        for (name, planned) in all.planned.iter().filter(|it| it.1.holds.is_empty()) {
+        for (name, planned) in all.planned.iter().filter(|it| it.1.problems().is_empty()) {
             let mut source = planned.source.clone();
             source["status"] = json!({"observedGeneration": 0, "revision": {"renderedDigest": planned.digest.to_string()},
                 "conditions": [{"type": "Ready", "status": "True"}, {"type": "Synced", "status": "True"}]});
@@ -126,7 +133,7 @@ impl Hub {
 }
 
 fn held(all: &Applications) -> String {
-    let held = all.planned.iter().filter(|it| !it.1.holds.is_empty());
+    let held = all.planned.iter().filter(|it| !it.1.problems().is_empty());
     Vec::from_iter(held.map(|it| &it.0[2..])).join(" ")
 }
 
@@ -349,8 +356,10 @@ async fn a_definition_that_leaves_is_deleted_only_if_flux_would() {
             is_finished,
             &all.build("r.x", &stored, &[]).directory.per_cluster.unwrap()["c/a"],
         ) {
-            ([], true, Ok(it)) if it.objects.is_empty() => ["deleted", "kept"][it.skipped.len()],
-            ([_], false, Err(_)) => "held",
+            ([], true, Ok(it)) if it.objects.is_empty() && it.hold.is_none() => {
+                ["deleted", "kept"][it.skipped.len()]
+            }
+            ([_], false, Ok(it)) if it.hold.is_some() => "held",
             other => panic!("{other:?}"),
         };
         assert_eq!(outcome, expected, "{own}; {above}; {files:?}");
@@ -589,5 +598,75 @@ async fn a_tenants_registry_gets_no_credential_helper() {
             let found = tenants_result("", &(registry + &release)).await;
             assert!(found.contains(expected), "{kind} {provider}: {found}");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_fault_holds_only_its_directory_which_keeps_its_listing() {
+    let content =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "shop", "name": "old"}});
+    let stored = json!({"path": "", "objects": [{"feed": fleet_api::feed::Feed::from_object(&content), "content": content}], "directories": {"c/a": {"objects": [0]}}});
+    let invalid = "healthCheckExprs: [{apiVersion: v1, kind: Pod, current: 'a +'}]";
+    for (spec, fails_wave) in [
+        ("path: missing", true),
+        ("typo: 1", true),
+        (invalid, true),
+        ("suspend: true", false),
+    ] {
+        let all = Hub::default()
+            .plan(&[("c/a", ks("x", spec)), ("c/b", ks("x", ""))])
+            .await;
+        let planned = &all.planned["r.x"];
+        assert_eq!(
+            (planned.holds.len(), planned.partial_holds.len()),
+            (0, usize::from(fails_wave)),
+            "{spec}"
+        );
+        let built = all
+            .build("r.x", &serde_json::from_value(stored.clone()).unwrap(), &[])
+            .directory;
+        let variants = built.per_cluster.iter().flatten().flat_map(|it| it.1);
+        let found = variants.map(|it| {
+            (
+                meta::name(&built.objects[it.objects[0]]),
+                it.hold.as_ref().map(|it| it.fails_wave),
+            )
+        });
+        assert_eq!(
+            Vec::from_iter(found),
+            [("old", Some(fails_wave)), ("map", None)],
+            "{spec}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_child_stops_with_its_parent_unless_its_applied_definition_is_known() {
+    for (edit, is_suspended) in [("", false), ("nameSuffix: -new", true)] {
+        let mut hub = Hub::default();
+        hub.deliver(&[("c/a", ks("parent", "path: nested")), ("nested", ks("x", ""))])
+            .await;
+        // The earlier commit cannot be fetched here.
+        let all = hub
+            .plan(&[
+                ("c/a", ks("parent", "path: nested, suspend: true")),
+                ("nested", ks("x", edit)),
+            ])
+            .await;
+        assert_eq!(all.planned["r.x"].suspended_by.is_some(), is_suspended, "{edit}");
+    }
+}
+
+#[tokio::test]
+async fn two_applications_conflict_only_if_their_content_differs() {
+    for (spec, count) in [
+        ("prune: false", 0),
+        ("commonMetadata: {labels: {a: b}}", 1),
+        ("postBuild: {substitute: {V: a}}", 1),
+    ] {
+        let all = Hub::default()
+            .plan(&[("c/a", ks("x", "") + &ks("z", spec))])
+            .await;
+        assert_eq!(all.conflicts().len(), count, "{spec}");
     }
 }

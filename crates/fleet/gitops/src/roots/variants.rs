@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use adoption::{Fingerprint, Object, Part};
 use application::source::{Directory, Members};
-use distribution::directories::Directories;
+use distribution::directories::{Directories, Hold};
+use fleet_api::chart_archive;
 use fleet_api::feed::Feed;
 use fleet_api::rollouts::ROLLOUTS;
 use fleet_api::sources::{Definition, Source};
@@ -38,7 +39,7 @@ impl Distinct {
 
 /// Returns what a stored directory has delivered. It may have been renamed or held.
 fn delivered<'a>(stored: &'a Directories, directory: &str) -> BTreeSet<&'a Feed> {
-    let own = stored.directories.get(directory).filter(|it| it.error.is_none());
+    let own = stored.directories.get(directory).filter(|it| it.is_known());
     let listings = own
         .into_iter()
         .chain(stored.directories.values().filter(|_| own.is_none()));
@@ -53,6 +54,35 @@ fn delivered<'a>(stored: &'a Directories, directory: &str) -> BTreeSet<&'a Feed>
 
 fn stand_in(feed: &Feed) -> Object {
     json!({"apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name}}).into()
+}
+
+/// Gives a held directory what it has had, so that the commit which ends the hold finds what it drops, keeps and has released.
+fn keep_stored(
+    members: &mut Members,
+    stored: &Directories,
+    directory: &str,
+    all: &mut Directory,
+    [objects, skipped]: [&mut Distinct; 2],
+) {
+    let Some(listing) = stored.directories.get(directory) else {
+        return;
+    };
+    let own = listing
+        .objects
+        .iter()
+        .filter_map(|it| stored.objects.get(*it)?.content.as_ref());
+    for object in own {
+        let archive = chart_archive::archive_of(object).and_then(|it| stored.archives.get_key_value(&it));
+        all.archives
+            .extend(archive.map(|it| (it.0.clone(), it.1.clone())));
+        members.objects.push(objects.add(&object.clone().into()));
+    }
+    members.skipped = listing
+        .skipped
+        .iter()
+        .map(|it| skipped.add(&stand_in(it)))
+        .collect();
+    members.terms = stored.terms_of(directory).cloned().unwrap_or_default();
 }
 
 /// Returns whether the objects of a definition that a directory no longer has stay in its clusters.
@@ -148,6 +178,71 @@ impl Applications {
         Some(json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": metadata, "spec": spec}).into())
     }
 
+    /// Adds the objects of one directory to `members`. `earlier` starts with what the hub has of the application.
+    fn fill(
+        &self,
+        name: &str,
+        directory: &str,
+        earlier: &[&Directories],
+        members: &mut Members,
+        all: &mut Directory,
+        [objects, skipped]: [&mut Distinct; 2],
+    ) -> Result<(), Hold> {
+        let (definition, stored) = (&self.planned[name].definition, earlier[0]);
+        let failure = |message| Hold {
+            message,
+            fails_wave: true,
+        };
+        let (is_kept, release_hold) = match self.presence(directory, name, &definition.ancestors) {
+            Presence::Unknown(reason) => return Err(failure(reason)),
+            Presence::Absent => (is_orphaned(name, definition, directory, &self.expansion), None),
+            Presence::Defined(application) => {
+                if let Some(suspended) = &application.suspended_by {
+                    return Err(format!("{suspended} is suspended").into());
+                } else if let Some(hold) = application.holds.first() {
+                    return Err(failure(hold.clone()));
+                }
+                for part in &application.content.parts {
+                    for object in &part.objects {
+                        let released = releases::released(object, earlier, directory, all);
+                        members
+                            .objects
+                            .push(objects.add(released.as_ref().unwrap_or(object)));
+                    }
+                    members
+                        .skipped
+                        .extend(part.skipped.iter().map(|it| skipped.add(it)));
+                    all.archives
+                        .extend(part.built.iter().flat_map(|it| it.archives.clone()));
+                }
+                members.terms = application.content.terms.clone();
+                (members.terms.keeps, application.release_holds.first())
+            }
+        };
+        let own = || members.objects.iter().map(|it| &objects.objects[*it]);
+        let kept = Vec::from_iter(entries(&definition.kept, directory));
+        let was_kept = stored.terms_of(directory).is_some_and(|it| it.keeps);
+        if is_kept || was_kept || !kept.is_empty() {
+            // The commit that removes an object may be the first that keeps it.
+            let own = BTreeSet::from_iter(own().map(|it| Feed::from_object(it).identity_text()));
+            let before = delivered(stored, directory);
+            let kept = resolve(&kept, &before);
+            for feed in before.into_iter().filter(|it| !own.contains(&it.identity_text())) {
+                if is_kept || kept.contains(feed) {
+                    members.skipped.push(skipped.add(&stand_in(feed)));
+                } else if was_kept && !stored.directories[directory].skipped.contains(feed) {
+                    let warning =
+                        format!("{feed} is not deleted, because pruning was off when it was last delivered");
+                    add_new(&mut all.warnings, &[warning]);
+                }
+            }
+        }
+        let own = own().chain(members.skipped.iter().map(|it| &skipped.objects[*it]));
+        release_hold.map_or(Ok(()), |it| {
+            releases::check_drops(it, own, stored, directory).map_err(failure)
+        })
+    }
+
     /// Returns what a planned application applies. `stored` is what the hub has of it, and `given` of its [givers](Self::givers).
     pub fn build(&self, name: &str, stored: &Directories, given: &[Directories]) -> Build {
         let earlier = Vec::from_iter([stored].into_iter().chain(given));
@@ -160,83 +255,41 @@ impl Applications {
             ..Directory::default()
         };
         for directory in self.expansion.directories.keys() {
-            let clusters = self.expansion.clusters.get(directory);
             let mut members = Members {
                 objects: Vec::from_iter(rollout.as_ref().map(|it| objects.add(it))),
-                cluster_ids: clusters.cloned().unwrap_or_default(),
+                cluster_ids: self
+                    .expansion
+                    .clusters
+                    .get(directory)
+                    .cloned()
+                    .unwrap_or_default(),
                 ..Members::default()
             };
-            let (mut is_kept, mut hold) = (false, None);
-            let mut problem = match self.presence(directory, name, &planned.definition.ancestors) {
-                Presence::Unknown(reason) => Some(reason),
-                Presence::Defined(it) if it.suspended_by.is_some() => {
-                    it.suspended_by.as_ref().map(|it| format!("{it} is suspended"))
+            let mut filled = members.clone();
+            match self.fill(
+                name,
+                directory,
+                &earlier,
+                &mut filled,
+                &mut all,
+                [&mut objects, &mut skipped],
+            ) {
+                Ok(()) => {
+                    all.selected.extend(planned.directories.get(directory).cloned());
+                    members = filled;
                 }
-                Presence::Defined(it) if !it.holds.is_empty() => it.holds.first().cloned(),
-                Presence::Defined(application) => {
-                    for part in &application.content.parts {
-                        for object in &part.objects {
-                            let released = releases::released(object, &earlier, directory, &mut all);
-                            members
-                                .objects
-                                .push(objects.add(released.as_ref().unwrap_or(object)));
-                        }
-                        members
-                            .skipped
-                            .extend(part.skipped.iter().map(|it| skipped.add(it)));
-                        all.archives
-                            .extend(part.built.iter().flat_map(|it| it.archives.clone()));
-                    }
-                    members.terms = application.content.terms.clone();
-                    (is_kept, hold) = (members.terms.keeps, application.release_holds.first());
-                    None
-                }
-                Presence::Absent => {
-                    is_kept = is_orphaned(name, &planned.definition, directory, &self.expansion);
-                    None
-                }
-            };
-            let kept = Vec::from_iter(entries(&planned.definition.kept, directory));
-            let was_kept = problem.is_none() && stored.terms_of(directory).is_some_and(|it| it.keeps);
-            if is_kept || was_kept || !kept.is_empty() {
-                // The commit that removes an object may be the first that keeps it.
-                let own = BTreeSet::from_iter(
-                    members
-                        .objects
-                        .iter()
-                        .map(|it| Feed::from_object(&objects.objects[*it]).identity_text()),
-                );
-                let before = delivered(stored, directory);
-                let kept = resolve(&kept, &before);
-                for feed in before.into_iter().filter(|it| !own.contains(&it.identity_text())) {
-                    if is_kept || kept.contains(feed) {
-                        members.skipped.push(skipped.add(&stand_in(feed)));
-                    } else if was_kept && !stored.directories[directory].skipped.contains(feed) {
-                        add_new(
-                            &mut all.warnings,
-                            &[format!(
-                                "{feed} is not deleted, because pruning was off when it was last delivered"
-                            )],
-                        );
-                    }
+                Err(hold) => {
+                    keep_stored(
+                        &mut members,
+                        stored,
+                        directory,
+                        &mut all,
+                        [&mut objects, &mut skipped],
+                    );
+                    members.hold = Some(hold);
                 }
             }
-            all.selected.extend(
-                planned
-                    .directories
-                    .get(directory)
-                    .filter(|_| problem.is_none())
-                    .cloned(),
-            );
-            if let Some(hold) = hold {
-                let own = members
-                    .objects
-                    .iter()
-                    .map(|it| &objects.objects[*it])
-                    .chain(members.skipped.iter().map(|it| &skipped.objects[*it]));
-                problem = releases::check_drops(hold, own, stored, directory).err();
-            }
-            results.insert(directory.clone(), problem.map_or(Ok(members), Err));
+            results.insert(directory.clone(), Ok(members));
         }
         (all.objects, all.skipped, all.per_cluster) = (objects.objects, skipped.objects, Some(results));
         let top = self

@@ -78,12 +78,9 @@ pub(super) fn add(
     release: &mut Release,
 ) -> Result<Vec<&'static str>, String> {
     let (install, upgrade) = (&spec["install"], &spec["upgrade"]);
-    let [creates_namespace, replaces, skips_crds] =
-        ["createNamespace", "replace", "skipCRDs"].map(|it| install[it] == true);
-    let install_crds = install["crds"]
-        .as_str()
-        .unwrap_or(if skips_crds { "Skip" } else { "Create" });
-    let upgrade_crds = upgrade["crds"].as_str().unwrap_or("Skip");
+    let [creates_namespace, replaces] = ["createNamespace", "replace"].map(|it| install[it] == true);
+    // Flux documents Skip as the default of an upgrade, but its controller has Create.
+    let [install_crds, upgrade_crds] = [install, upgrade].map(|it| it["crds"].as_str().unwrap_or("Create"));
     let is_client_side = match text(&upgrade["serverSideApply"]) {
         "" | "auto" => install["serverSideApply"] == false,
         mode => mode == "disabled",

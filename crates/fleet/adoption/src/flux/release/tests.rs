@@ -75,7 +75,7 @@ fn a_release_has_the_names_options_and_values_of_flux() {
         (
             "targetNamespace: shop",
             "/release",
-            "{name: shop-main, definition: [apps, main], storageNamespace: apps}",
+            "{name: shop-main, definition: [apps, main], storageNamespace: apps, options: {upgrade: {createCRDs: true}}}",
         ),
         (
             "targetNamespace: shop, releaseName: db",

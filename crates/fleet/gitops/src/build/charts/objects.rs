@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use application::manifest::marks::HELM_HOOK;
 use application::source::Directory;
 use distribution::variants::{self, Parameters, Settings};
 use fleet_api::annotations::KEEP;
 use fleet_api::apps::HelmChart;
 use fleet_api::data;
 use fleet_api::feed::Feed;
+use fleet_api::hooks::HELM_HOOK;
 use fleet_api::overrides::Override;
 use futures::{FutureExt as _, StreamExt as _};
 use machinery::meta;

@@ -49,6 +49,11 @@ impl Opened {
                 format!("{}//", Address::parse(url)?),
             ))
         };
+        let chart = |remotes: &Remotes, url: &str, name: &str, version: &str| {
+            let files = helm_plan::archive::unpack(&remotes.chart(url, name, version)?)
+                .map_err(|it| it.to_string())?;
+            Ok::<_, String>((tree_of(files, &root.anonymous())?, format!("chart {name}/")))
+        };
         let access = |it| {
             if artifact.is_whole {
                 Ok(root.of_project(it))
@@ -69,18 +74,26 @@ impl Opened {
                 let is_denied = !artifact.is_whole
                     && repository.secrets.is_empty()
                     && Address::parse(&repository.url) == Address::parse(root.own_url());
-                fetch(&remotes, &repository.url, &repository.reference, &remotes)
+                let fetched = fetch(&remotes, &repository.url, &repository.reference, &remotes);
+                // To Argo CD, a chart is an artifact like any other.
+                let as_chart = repository
+                    .url
+                    .rsplit_once('/')
+                    .filter(|it| artifact.is_whole && it.0.starts_with("oci://"));
+                fetched
+                    .or_else(|error| {
+                        as_chart
+                            .and_then(|(url, name)| chart(&remotes, url, name, &repository.reference).ok())
+                            .ok_or(error)
+                    })
                     .map_err(|it| if is_denied { format!("{it}; {DENIED}") } else { it })?
             }
             Origin::Chart(repository, name) => {
-                let archive = access(repository)?.chart(&repository.url, name, &repository.reference)?;
-                let files = tree_of(
-                    helm_plan::archive::unpack(&archive).map_err(|it| it.to_string())?,
-                    &root.anonymous(),
-                )?;
+                let (files, prefix) =
+                    chart(&access(repository)?, &repository.url, name, &repository.reference)?;
                 return Ok(Self {
                     files,
-                    prefix: format!("chart {name}/"),
+                    prefix,
                     copied,
                 });
             }

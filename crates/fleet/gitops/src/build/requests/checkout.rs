@@ -1,5 +1,7 @@
 //! Reads the files of a directory as they are.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use adoption::Built;
@@ -7,7 +9,7 @@ use serde_json::Value;
 
 use super::kustomization::Prepared;
 use crate::build::files::Files;
-use crate::build::{MAX_BYTES, Problems, parse, too_large};
+use crate::build::{MAX_BYTES, Problems, parse_leniently, too_large};
 
 /// Argo CD skips a file that has this comment.
 const SKIP: &str = "+argocd:skip-file-rendering";
@@ -48,11 +50,14 @@ pub(super) fn texts(repo: &Files, directory: &Path, names: &[String]) -> Result<
 /// A file that does not parse is skipped unless it looks like a manifest, because values files may lie beside those.
 pub(super) fn manifests(repo: &Files, directory: &Path, names: &[String]) -> Result<Prepared, Problems> {
     let (read, mut objects, mut problems) = (texts(repo, directory, names)?, Vec::new(), Problems::default());
+    let warnings = RefCell::new(BTreeSet::new());
     for (name, text) in names
         .iter()
         .zip(machinery::json::items(&read.objects[0]).map(machinery::json::text))
     {
-        let parsed = parse(&directory.join(name).to_string_lossy(), text.as_bytes());
+        let parsed = parse_leniently(&directory.join(name).to_string_lossy(), text.as_bytes(), &|it| {
+            warnings.borrow_mut().insert(it.to_owned());
+        });
         if !text.contains(SKIP)
             && (parsed.is_ok()
                 || ["apiVersion", "kind", "metadata"]
@@ -64,5 +69,7 @@ pub(super) fn manifests(repo: &Files, directory: &Path, names: &[String]) -> Res
             objects.extend(problems.record(parsed).into_iter().flatten());
         }
     }
-    problems.finish().map(|()| Prepared::Plain(objects, read.files))
+    problems
+        .finish()
+        .map(|()| Prepared::Plain(objects, read.files, warnings.take()))
 }

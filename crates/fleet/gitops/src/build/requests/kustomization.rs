@@ -11,8 +11,8 @@ use crate::build::kustomize::{self, Stage};
 use crate::build::{MAX_BYTES, Problems, parse, too_large};
 
 pub(super) enum Prepared {
-    /// Objects that kustomize would not change, and their files.
-    Plain(Vec<Value>, BTreeSet<PathBuf>),
+    /// Objects that kustomize would not change, their files, and the warnings about those.
+    Plain(Vec<Value>, BTreeSet<PathBuf>, BTreeSet<String>),
     Staged(Box<Stage>),
 }
 
@@ -126,7 +126,7 @@ pub(super) fn prepare(repo: &Files, directory: &Path, settings: &Value) -> Resul
             && !files.iter().any(|it| repo.is_dir(it))
             && let Some(objects) = read_plain(repo, &files)?
         {
-            return Ok(Prepared::Plain(objects, files));
+            return Ok(Prepared::Plain(objects, files, BTreeSet::new()));
         }
         json!({"resources": Vec::from_iter(files.iter().flat_map(|it| it.strip_prefix(directory)).map(|it| format!("./{}", it.display())))})
     };

@@ -58,10 +58,11 @@ async fn translate(
     let expansion = expander
         .expand(
             &root,
-            "refs/heads/main",
+            &crate::Target::new("refs/heads/main", ""),
             Files::of_commit(&tree, "", &context.remotes),
             &context,
             &Copies::default(),
+            &crate::roots::Records::default(),
         )
         .await;
     expansion.unwrap().directories["top"].as_ref().unwrap()["r.app"].clone()

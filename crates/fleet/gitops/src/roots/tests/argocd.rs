@@ -102,6 +102,9 @@ fn outcome(all: &Applications) -> String {
         .directory;
     let describe = |cluster: &String| {
         let own = built.per_cluster.as_ref().unwrap()[cluster].as_ref().unwrap();
+        if own.hold.is_some() {
+            return format!("{cluster} is held");
+        }
         let runs = own
             .objects
             .iter()
@@ -230,7 +233,7 @@ async fn a_set_deletes_only_what_its_policy_allows_and_a_working_generator_has_d
             "a runs, b keeps",
         ),
         ("", list(""), "held"),
-        ("", list("") + "," + &list("a"), "held"),
+        ("", list("") + "," + &list("a"), "a runs, b is held"),
         ("", String::new(), "held"),
         ("", list("a a"), "held"),
         ("", list("a") + ", {list: {elementsYaml: '['}}", "held"),
@@ -263,7 +266,7 @@ async fn a_set_deletes_only_what_its_policy_allows_and_a_working_generator_has_d
 }
 
 #[tokio::test]
-async fn a_removal_waits_for_the_approval_and_the_windows_of_its_parent() {
+async fn a_removal_waits_for_the_windows_of_its_parent() {
     let frozen = parent("")
         + &project(
             "default",
@@ -275,13 +278,7 @@ async fn a_removal_waits_for_the_approval_and_the_windows_of_its_parent() {
         app("x", "map", "b", ""),
     );
     for (top, before, after, expected) in [
-        (
-            &parent(MANUAL),
-            &both,
-            &*one,
-            "a runs if approved, b deletes if approved",
-        ),
-        (&frozen, &both, &one, "a runs, b deletes in a window"),
+        (&frozen, &both, &*one, "a runs, b deletes in a window"),
         (&frozen, &plain, "", "b deletes in a window"),
     ] {
         check(&files(top, before), &files(top, after), expected).await;
@@ -361,15 +358,17 @@ async fn a_set_follows_the_clusters_and_other_applications_do_not_change() {
         &(set("{clusters: {selector: {matchLabels: {env: prod}}}}", "") + &app("z", "map", "a", "")),
         "",
     );
+    // Argo CD has a Secret for its own cluster.
+    let own = json!({"labels": {"env": "prod"}, "annotations": {fleet_api::argocd::SERVER: "https://kubernetes.default.svc"}});
     let prod = json!({"labels": {"env": "prod"}});
     for (clusters, expected) in [
-        (json!({"a": prod, "b": prod, "c": prod}), "a runs, b runs, c runs"),
-        (json!({"a": prod, "b": null}), "a runs"),
-        (json!({"a": prod}), "a runs, b deletes"),
+        (json!({"a": own, "b": prod, "c": prod}), "a runs, b runs, c runs"),
+        (json!({"a": own, "b": null}), "a runs"),
+        (json!({"a": own}), "a runs, b deletes"),
         (json!({}), "held"),
     ] {
         let mut hub = Hub {
-            clusters: fields(&format!("a: {prod}, b: {prod}")),
+            clusters: fields(&format!("a: {own}, b: {prod}")),
             ..hub()
         };
         let before = hub.deliver(&files).await;
@@ -423,7 +422,11 @@ async fn applications_that_differ_only_by_their_cluster_share_a_source() {
 #[tokio::test]
 async fn a_bad_definition_holds_only_itself_and_names_its_file() {
     for (top, expected, message) in [
-        (app("x", "map", "a", "spec: {typo: 1}"), "x", "spec.typo"),
+        (
+            app("x", "map", "a", "spec: {source: {plugin: {name: p}}}"),
+            "x",
+            "spec.source.plugin",
+        ),
         (app("x", "missing", "a", ""), "x", "missing"),
         (app("x", "map", "c", ""), "x", "no cluster \"c\""),
         (

@@ -1,0 +1,42 @@
+//! A parent that fails, is suspended or waits for a sync stops only edits of its children's definitions. As in the other tool, the
+//! children go on with those that it has last applied. They are built again from the commit that had them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Fingerprint;
+use crate::scope::{Scope, Stop};
+
+/// What a parent has last applied in a directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applied {
+    pub commit: String,
+    /// Its [`defines`](crate::Application::defines).
+    pub fingerprint: String,
+}
+
+/// What the hub has recorded of that.
+#[derive(Debug, Clone, Copy)]
+pub enum Record<'a> {
+    Never,
+    /// An earlier release of Tombolo has delivered it.
+    Unknown,
+    Applied(&'a Applied),
+}
+
+impl Record<'_> {
+    /// Returns the build that is in effect: the `current` one, or that of the recorded commit. There is none if the parent's own
+    /// definition or another repository has changed the result since.
+    pub(crate) fn in_effect<T>(
+        self,
+        current: Option<T>,
+        defines: impl Fn(&T) -> Fingerprint,
+        scope: &Scope<'_>,
+        build: impl FnOnce(&Scope<'_>) -> Result<T, Stop>,
+    ) -> Option<T> {
+        let Self::Applied(applied) = self else { return None };
+        let is_applied = |it: &T| defines(it).to_string() == applied.fingerprint;
+        current
+            .filter(is_applied)
+            .or_else(|| build(&scope.at(&applied.commit)).ok().filter(is_applied))
+    }
+}
