@@ -33,6 +33,7 @@ const USAGE: &str = "cargo xtask COMMAND
                       PART in their names
   differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
   explore [...]       random histories of edits against the built program, judged by the rule of deletion; `--help`
+  twins [...]         histories of commits against a root, compared with those of Flux and Argo CD; `--help`
   bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
   screenshots         the console's pages in target/screenshots, and the README's picture
   dist [--target T]   archives and SBOMs of both programs, the charts and checksums, in target/archives
@@ -59,6 +60,7 @@ fn main() -> ExitCode {
         ["conformance", part] => test::conformance(part),
         ["differential", rest @ ..] => differential::run(rest),
         ["explore", rest @ ..] => explore::run(rest),
+        ["twins", rest @ ..] => explore::twins(rest),
         ["bench", rest @ ..] => bench::run(rest),
         ["screenshots"] => test::screenshots(),
         ["dist"] => dist::run(None),

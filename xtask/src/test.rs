@@ -21,6 +21,9 @@ const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878"
 /// Histories of `--commits` in which objects move into and out of charts across a rollback.
 const EXPLORER_COMMIT_SEEDS: &str = "170407674,195568023,365755351,738433766,738433779,857938090";
 
+/// The scenarios that [`long`] plays to Flux and Argo CD again.
+const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "-parent"];
+
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
 const LONG_TESTS: [&str; 47] = [
     "an_expired_password_is_renewed",
@@ -116,7 +119,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     with_summary(|| steps(|| check::tests(&[])))
 }
 
-/// Runs the checks of style, the lints, the tests on real Kubernetes and a few of the explorer's histories.
+/// Runs the checks of style, the lints, the tests on real Kubernetes, the twin tests and a few of the explorer's histories.
 pub(crate) fn rest() -> anyhow::Result<()> {
     with_summary(|| steps(|| Ok(())))
 }
@@ -138,6 +141,11 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
             shell::step("fresh seeds", || shell::run(&mut simulate()))?;
             shell::step("the differential suite", || {
                 differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
+            })?;
+        }
+        if part.is_none_or(|it| it == "twins") {
+            shell::step("the twin tests' recordings", || {
+                explore::twins(&[&["--original"], &TWINS_SAMPLE[..]].concat())
             })?;
         }
         let image = test_image()?;
@@ -204,9 +212,10 @@ fn steps(crate_tests: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     build()?;
     kubernetes.wait()?;
     real_kubernetes_and_lints()?;
+    let (binary, port) = (binary(), shell::free_ports()?.to_string());
+    let common = ["--binary", &binary.to_string_lossy(), "--port", &port];
+    shell::step("the twin tests", || explore::twins(&common))?;
     shell::step("the explorer", || {
-        let (binary, port) = (binary(), shell::free_ports()?.to_string());
-        let common = ["--binary", &binary.to_string_lossy(), "--port", &port];
         explore::run(&[&["--seeds", EXPLORER_SEEDS], &common[..]].concat())?;
         explore::run(&[&["--commits", "--seeds", EXPLORER_COMMIT_SEEDS], &common[..]].concat())
     })

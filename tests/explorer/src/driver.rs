@@ -6,17 +6,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use rig::{Api, lock, output, pause};
 use serde_json::{Value, json};
 
-use crate::fleet::{Fleet, Turn, output};
+use crate::fleet::{Fleet, Turn};
 use crate::history::Foreign;
-use crate::http::Api;
 use crate::judge::{self, Cause, Fault, Intent, Phase, Verdict};
 use crate::model::{APPS, App, Key, Kind, Namespace};
 use crate::observed::{list, text};
 use crate::plan::{Action, ROLLOUTS, SOURCES, SUBSCRIPTIONS, Step, Wait};
 use crate::render::{FAIL_FAST, RETENTION, Renderer, URL};
-use crate::watcher::{Record, Watcher, lock, pause};
+use crate::watcher::{Record, Watcher};
 
 /// How long a step may take. The program checks some waiting objects only once a minute.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(150);
@@ -78,7 +78,7 @@ impl<'a> Driver<'a> {
             members,
             record: watcher.register(&renderer.id),
             phases: vec![Vec::new(); members.len()],
-            repository: fleet.path(&renderer.id),
+            repository: fleet.rig.path(&renderer.id),
             commit: String::new(),
             generations: BTreeMap::new(),
             revisions: BTreeMap::new(),
@@ -188,7 +188,7 @@ impl<'a> Driver<'a> {
                 }
             }
             Action::Run(arguments) => {
-                let outcome = output(self.fleet.tombolo(&[]).args(arguments), "");
+                let outcome = output(self.fleet.rig.tombolo(&[]).args(arguments), "");
                 // A purge fails if nothing is listed. One that fails wrongly shows as a leftover.
                 if !arguments.iter().any(|it| it == "purge") {
                     outcome?;
@@ -246,6 +246,7 @@ impl<'a> Driver<'a> {
         let git = |line: &str, input: &str| {
             output(
                 self.fleet
+                    .rig
                     .command("git")
                     .arg("--git-dir")
                     .arg(&self.repository)

@@ -4,7 +4,7 @@ mod commits;
 
 pub(crate) use self::commits::refactorings;
 use crate::history::{Change, Defect, Edit, Foreign, History, State, anchor};
-use crate::model::{App, Item, Key, Kind, MARKS, Namespace, Place, Settings, Variant, has};
+use crate::model::{App, Format, Item, Key, Kind, MARKS, Namespace, Place, Settings, Variant, has};
 
 const EDITS: usize = 10;
 
@@ -265,7 +265,12 @@ impl Generator {
             8..10 => (None, &[(Kind::Claim, "data"), (Kind::ConfigMap, "config")]),
             10..13 if has(&self.state.known, &Key::crd()) => (None, &[(Kind::Widget, "widget")]),
             10..13 => {
-                items.push(Item::new(Key::crd(), place));
+                // A root of Argo CD keeps a CRD as if it were marked.
+                let mark = (self.settings.format == Format::ArgoCd).then_some(MARKS[0]);
+                items.push(Item {
+                    mark,
+                    ..Item::new(Key::crd(), place)
+                });
                 items.push(self.fresh(Kind::RoleBinding, namespace, "operator", place));
                 if place.chart.is_none() {
                     items.push(self.fresh(Kind::Widget, namespace, "widget", place));

@@ -5,7 +5,6 @@ mod driver;
 mod fleet;
 mod generate;
 mod history;
-mod http;
 mod judge;
 mod model;
 mod observed;
@@ -17,7 +16,6 @@ mod watcher;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -26,24 +24,21 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Parser;
+use rig::{lock, say};
 
 use crate::driver::{Driver, Failure};
 use crate::fleet::Fleet;
 use crate::history::History;
 use crate::plan::Step;
 use crate::render::Renderer;
-use crate::watcher::{Watcher, lock};
+use crate::watcher::Watcher;
 
 /// Run random histories of edits against a hub, and check every deletion in its members
 #[derive(Clone, Debug, Parser)]
 #[command(name = "cargo xtask explore", args_override_self = true)]
 struct Options {
-    /// The program to test
-    #[arg(long, default_value = "target/debug/tombolo")]
-    binary: PathBuf,
-    /// The directory with kubectl, Helm, kustomize and, for --real, Kubernetes
-    #[arg(long, default_value = "target/realkube/bin")]
-    kit: PathBuf,
+    #[command(flatten)]
+    rig: rig::Options,
     /// Seeds and ranges, such as 3,10..20 [default: fresh seeds]
     #[arg(long, value_delimiter = ',', value_parser = parse_seeds)]
     seeds: Vec<std::ops::Range<u64>>,
@@ -71,33 +66,18 @@ struct Options {
     /// End the hub with SIGKILL after every so many seconds, and start it again
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(10..))]
     kill_every: Option<u64>,
-    /// Use real Kubernetes as the members
-    #[arg(long)]
-    real: bool,
     /// The number of members. Only histories with waves use more than the first [default: 2, or 1 with only --real]
     #[arg(long, conflicts_with = "commits", value_parser = clap::value_parser!(u16).range(1..=2))]
     members: Option<u16>,
-    /// Deliver in Push mode
-    #[arg(long)]
-    push: bool,
-    /// Helm's major version
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(3..=4))]
-    helm: u8,
-    /// The hub's port on loopback. Real members use the 30 after it
-    #[arg(long, default_value_t = 25000, value_parser = clap::value_parser!(u16).range(1024..65000))]
-    port: u16,
     /// Write the scripts of failures into this directory instead of printing them
     #[arg(long)]
     scripts: Option<PathBuf>,
-    /// Keep the directory with the hub's data and the logs
-    #[arg(long)]
-    keep: bool,
 }
 
 impl Options {
     fn members(&self) -> u16 {
         self.members
-            .unwrap_or(if self.real && !self.commits { 1 } else { 2 })
+            .unwrap_or(if self.rig.real && !self.commits { 1 } else { 2 })
     }
 }
 
@@ -106,10 +86,6 @@ fn parse_seeds(text: &str) -> Result<std::ops::Range<u64>, std::num::ParseIntErr
         Some((first, end)) => Ok(first.parse()?..end.parse()?),
         None => text.parse().map(|seed: u64| seed..seed.saturating_add(1)),
     }
-}
-
-fn say(text: &str) {
-    let _closed_pipe = writeln!(std::io::stdout(), "{text}");
 }
 
 fn main() -> ExitCode {
@@ -123,11 +99,6 @@ fn main() -> ExitCode {
 }
 
 fn explore(mut options: Options) -> anyhow::Result<()> {
-    for path in [&mut options.binary, &mut options.kit] {
-        *path = path
-            .canonicalize()
-            .with_context(|| format!("cannot find {}", path.display()))?;
-    }
     if options.seeds.is_empty() {
         let first = RandomState::new().hash_one(0) % 1_000_000_000;
         options.seeds.push(first..first + options.count);
@@ -136,16 +107,16 @@ fn explore(mut options: Options) -> anyhow::Result<()> {
     say(&format!(
         "seeds {:?}, in {}",
         options.seeds,
-        fleet.directory.path().display()
+        fleet.rig.path("").display()
     ));
-    let bind = if options.real {
-        watcher::provision
+    let bind = if options.rig.real {
+        rig::volumes::provision
     } else {
-        watcher::set_bound
+        rig::volumes::set_bound
     };
     let watcher = Watcher::start(&fleet.hub, &fleet.members, bind);
     let run = Run {
-        options: &options,
+        options: &fleet.options,
         fleet: &fleet,
         watcher: &watcher,
         started: AtomicUsize::new(0),
@@ -162,7 +133,7 @@ fn explore(mut options: Options) -> anyhow::Result<()> {
         if let Some(seconds) = options.kill_every {
             let mut due = watcher.now() + Duration::from_secs(seconds);
             while !workers.iter().all(|it| it.is_finished()) {
-                watcher::pause(Duration::from_secs(1));
+                rig::pause(Duration::from_secs(1));
                 if watcher.now() > due {
                     say("killing the hub");
                     fleet.crash()?;
@@ -216,7 +187,7 @@ impl Run<'_> {
     fn explore(&self, seed: u64) -> anyhow::Result<()> {
         let (options, start) = (self.options, self.watcher.now());
         let history = if options.commits {
-            generate::refactorings(seed, options.real)
+            generate::refactorings(seed, options.rig.real)
         } else {
             generate::history(seed)
         };
@@ -271,7 +242,7 @@ impl Run<'_> {
         let renderer = Renderer {
             id,
             settings: history.settings.clone(),
-            is_real: self.options.real,
+            is_real: self.options.rig.real,
         };
         let steps = plan::plan(&history.edits, &renderer);
         let failure = Driver::new(self.fleet, self.watcher, &renderer).run(&steps)?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub(crate) use rig::{list, text};
 use serde_json::Value;
 
 use crate::model::{Key, Kind, MARKS, Mark, Namespace};
@@ -32,14 +33,6 @@ pub(crate) struct Event {
     pub(crate) time: Duration,
     pub(crate) object: Object,
     pub(crate) is_gone: bool,
-}
-
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-pub(crate) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// The ID of the history that an object belongs to, and the object.

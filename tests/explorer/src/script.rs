@@ -1,8 +1,9 @@
 //! Prints a failed history as a shell script that starts a hub of its own.
 
+use rig::{CONTROL_PLANE, hub_arguments, kit_scripts};
+
 use crate::Options;
 use crate::driver::{Failure, PATIENCE, Symptom};
-use crate::fleet::{CONTROL_PLANE, hub_arguments, kit_scripts};
 use crate::judge::Cause;
 use crate::model::{Key, Kind};
 use crate::plan::{Action, SOURCES, Step, Wait};
@@ -10,6 +11,7 @@ use crate::render::{RETENTION, Renderer};
 
 pub(crate) fn script(options: &Options, renderer: &Renderer, steps: &[Step], failure: &Failure) -> String {
     let members: Vec<String> = (1..=options.members()).map(|it| it.to_string()).collect();
+    let up = hub_arguments(&options.rig, options.members());
     let flag = |is_set: bool| if is_set { "1" } else { "" };
     let mut lines = vec![
         format!(
@@ -20,23 +22,23 @@ pub(crate) fn script(options: &Options, renderer: &Renderer, steps: &[Step], fai
         ),
         format!(
             "TOMBOLO=${{TOMBOLO:-{}}} KIT=${{KIT:-{}}} PORT=${{PORT:-{}}}",
-            options.binary.display(),
-            options.kit.display(),
-            options.port + 100
+            options.rig.binary.display(),
+            options.rig.kit.display(),
+            options.rig.port + 100
         ),
         format!(
             "SCRIPTS={} HELM=helm{} REAL={} PUSH={}",
             kit_scripts().display(),
-            options.helm,
-            flag(options.real),
-            flag(options.push)
+            options.rig.helm,
+            flag(options.rig.real),
+            flag(options.rig.push)
         ),
-        format!("MEMBERS='{}' UP='{}'", members.join(" "), hub_arguments(options)),
+        format!("MEMBERS='{}' UP='{up}'", members.join(" ")),
     ];
     lines.extend(
         CONTROL_PLANE
             .iter()
-            .filter(|_| options.real)
+            .filter(|_| options.rig.real)
             .map(|(name, value)| format!("export {name}='{value}'")),
     );
     lines.push(include_str!("prelude.sh").to_owned());

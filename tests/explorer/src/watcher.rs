@@ -1,14 +1,13 @@
 //! Watches the hub and the members once for all histories, and files each event under its history.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use rig::{Api, lock, pause, retry};
+use serde_json::Value;
 
-use crate::fleet::retry;
-use crate::http::Api;
 use crate::model::Kind;
 use crate::observed::{self, Event, text};
 use crate::plan::{ROLLOUTS, SOURCES, SUBSCRIPTIONS};
@@ -45,15 +44,6 @@ pub(crate) struct Watcher {
     records: Mutex<BTreeMap<String, Arc<Mutex<Record>>>>,
     /// Why a watch has ended. Events may be missing from then on.
     failure: Mutex<Option<String>>,
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Waits between two checks of a condition.
-pub(crate) fn pause(duration: Duration) {
-    drop(Condvar::new().wait_timeout(lock(&Mutex::new(())), duration));
 }
 
 impl Watcher {
@@ -205,28 +195,4 @@ impl Watcher {
 fn oldest_version(event: &Value) -> Option<&str> {
     let versions = text(&event["object"]["message"]).strip_prefix("too old resource version: ")?;
     versions.split_once('(')?.1.strip_suffix(')')
-}
-
-/// Reports a simulated member's claim as bound, which Helm waits for.
-pub(crate) fn set_bound(api: &Api, claim: &Value) -> anyhow::Result<()> {
-    let metadata = &claim["metadata"];
-    let claims = collection(Kind::Claim, "", metadata["namespace"].as_str());
-    let path = format!("{claims}/{}/status", text(&metadata["name"]));
-    api.request("PATCH", &path, Some(&json!({"status": {"phase": "Bound"}})))
-        .map(drop)
-}
-
-/// Creates a volume that a real controller manager binds to the claim.
-pub(crate) fn provision(api: &Api, claim: &Value) -> anyhow::Result<()> {
-    let metadata = &claim["metadata"];
-    let volume = json!({
-        "metadata": {"name": metadata["uid"]},
-        "spec": {
-            "accessModes": claim["spec"]["accessModes"], "capacity": {"storage": "1Gi"},
-            "csi": {"driver": "example.com", "volumeHandle": metadata["uid"]},
-            "claimRef": {"namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"]},
-        },
-    });
-    api.request("POST", "/api/v1/persistentvolumes", Some(&volume))
-        .map(drop)
 }

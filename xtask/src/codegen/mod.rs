@@ -30,13 +30,14 @@ const BUILTIN: [(Table, FromApiServer); 2] = [
 ];
 
 /// Pages and tables that a crate's own test writes when it is asked to: name, variable, package.
-const BY_TEST: [(&str, &str, &str); 6] = [
+const BY_TEST: [(&str, &str, &str); 7] = [
     ("crds", "UPDATE_FACTS", "fleet-api"),
     ("search-crds", "UPDATE_FACTS", "search-api"),
     ("edge-crds", "UPDATE_FACTS", "edge-api"),
     ("charts", "UPDATE_CHARTS", "manifests"),
     ("cli", "UPDATE_DOCS", "tombolo"),
     ("flux", "UPDATE_DOCS", "adoption"),
+    ("twins", "UPDATE_DOCS", "twins"),
 ];
 
 /// Names the `clippy.toml` of the crates that decide.

@@ -4,10 +4,10 @@ use std::sync::{PoisonError, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use rig::{lock, pause, retry};
 
-use super::{Fleet, retry};
+use super::Fleet;
 use crate::plan::SOURCES;
-use crate::watcher::{lock, pause};
 
 /// The process that connects the member of the second wave.
 const AGENT: &str = "member-2";
@@ -41,8 +41,8 @@ impl Fleet {
     /// Ends the hub with SIGKILL, along with its simulated members, and starts it again.
     pub(crate) fn crash(&self) -> anyhow::Result<()> {
         let _restarting = self.restart.write().unwrap_or_else(PoisonError::into_inner);
-        self.set_running("hub", false)?;
-        self.set_running("hub", true)?;
+        self.rig.set_running("hub", false)?;
+        self.rig.set_running("hub", true)?;
         let members = self.members.iter().map(|it| (it, "/api/v1/namespaces/default"));
         for (api, path) in [(&self.hub, SOURCES)].into_iter().chain(members) {
             retry("the hub", || api.request("GET", path, None)?.context("not found"))?;
@@ -55,7 +55,7 @@ impl Fleet {
         loop {
             let mut link = lock(&self.link);
             if link.is_offline != is_offline && link.turns == 0 {
-                self.set_running(AGENT, !is_offline)?;
+                self.rig.set_running(AGENT, !is_offline)?;
                 (link.is_offline, link.contested_since) = (is_offline, None);
             }
             if link.is_offline != is_offline {
@@ -67,19 +67,5 @@ impl Fleet {
             drop(link);
             pause(Duration::from_millis(200));
         }
-    }
-
-    fn set_running(&self, name: &str, is_running: bool) -> anyhow::Result<()> {
-        let mut processes = lock(&self.processes);
-        let process = processes
-            .iter_mut()
-            .find(|it| it.name == name)
-            .with_context(|| format!("{name} has no process"))?;
-        if is_running {
-            process.child = process.command.spawn()?;
-        } else {
-            process.child.kill().and_then(|()| process.child.wait())?;
-        }
-        Ok(())
     }
 }

@@ -11,18 +11,13 @@ use serde_json::Value;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Api {
-    pub(crate) socket: PathBuf,
+pub struct Api {
+    pub socket: PathBuf,
 }
 
 impl Api {
     /// The response, or `None` if the object or its namespace is gone or going. A `PATCH` is a merge patch.
-    pub(crate) fn request(
-        &self,
-        method: &str,
-        path: &str,
-        body: Option<&Value>,
-    ) -> anyhow::Result<Option<Value>> {
+    pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> anyhow::Result<Option<Value>> {
         let (status, mut reader) = self.send(method, path, body)?;
         let mut text = String::new();
         reader
@@ -36,7 +31,7 @@ impl Api {
     }
 
     /// The events of a collection until the server ends the watch. Without a resource version, they begin with its objects.
-    pub(crate) fn watch(
+    pub fn watch(
         &self,
         path: &str,
         resource_version: &str,

@@ -1,0 +1,243 @@
+//! A directory with the processes that work in it, which are stopped when it is dropped.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
+
+use anyhow::{Context as _, ensure};
+use tempfile::TempDir;
+
+use crate::{Api, lock, output, retry, say};
+
+/// Parts of a real control plane, and the flags that let it keep up with many histories.
+pub const CONTROL_PLANE: [(&str, &str); 3] = [
+    ("PARTS", "api kcm scheduler kwok"),
+    (
+        "KCM_FLAGS",
+        "--pvclaimbinder-sync-period=2s --kube-api-qps=200 --kube-api-burst=400",
+    ),
+    ("FEWCPU", "1"),
+];
+
+#[derive(Clone, Debug, clap::Args)]
+#[group(skip)]
+pub struct Options {
+    /// The program to test
+    #[arg(long, default_value = "target/debug/tombolo")]
+    pub binary: PathBuf,
+    /// The directory with kubectl, Helm, kustomize and, for --real, Kubernetes
+    #[arg(long, default_value = "target/realkube/bin")]
+    pub kit: PathBuf,
+    /// Use real Kubernetes as the members
+    #[arg(long)]
+    pub real: bool,
+    /// Deliver in Push mode
+    #[arg(long)]
+    pub push: bool,
+    /// Helm's major version
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(3..=4))]
+    pub helm: u8,
+    /// The first of 40 ports on loopback
+    #[arg(long, default_value_t = 25000, value_parser = clap::value_parser!(u16).range(1024..65000))]
+    pub port: u16,
+    /// Keep the directory with the hub's data and the logs
+    #[arg(long)]
+    pub keep: bool,
+}
+
+struct Process {
+    name: String,
+    command: Command,
+    child: Child,
+}
+
+pub struct Rig {
+    /// With absolute paths.
+    pub options: Options,
+    processes: Mutex<Vec<Process>>,
+    /// The names and first ports of the real control planes.
+    control_planes: Vec<(String, String)>,
+    directory: TempDir,
+}
+
+/// The directory with the scripts that start a real control plane.
+pub fn kit_scripts() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("realkube")
+}
+
+impl Rig {
+    pub fn new(name: &str, options: &Options) -> anyhow::Result<Self> {
+        let mut options = options.clone();
+        for path in [&mut options.binary, &mut options.kit] {
+            *path = path
+                .canonicalize()
+                .with_context(|| format!("cannot find {}", path.display()))?;
+        }
+        let directory = tempfile::Builder::new()
+            .prefix(name)
+            .disable_cleanup(options.keep)
+            .tempdir()?;
+        let bin = directory.path().join("bin");
+        std::fs::create_dir(&bin)?;
+        let helm = format!("helm{}", options.helm);
+        for (name, program) in [
+            ("helm", helm.as_str()),
+            ("kustomize", "kustomize"),
+            ("kubectl", "kubectl"),
+        ] {
+            let program = options.kit.join(program);
+            ensure!(
+                program.exists(),
+                "{} does not exist; run it with `cargo xtask`, or set --kit",
+                program.display()
+            );
+            std::os::unix::fs::symlink(program, bin.join(name))?;
+        }
+        Ok(Self {
+            options,
+            processes: Mutex::default(),
+            control_planes: Vec::new(),
+            directory,
+        })
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// A command that finds the chosen Helm, and none of the user's configuration.
+    pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new(program);
+        let path = format!(
+            "{}:{}",
+            self.path("bin").display(),
+            std::env::var("PATH").unwrap_or_default()
+        );
+        command
+            .env_clear()
+            .env("PATH", path)
+            .env("HOME", self.directory.path())
+            .env("TOMBOLO_DATA_DIR", self.path("hub"));
+        command
+    }
+
+    pub fn tombolo(&self, arguments: &[&str]) -> Command {
+        let mut command = self.command(&self.options.binary);
+        command.args(arguments);
+        command
+    }
+
+    /// kubectl falls back to `localhost:8080` without a kubeconfig, so an empty one is an error.
+    pub fn kubectl(&self, kubeconfig: &Path) -> anyhow::Result<Command> {
+        ensure!(
+            kubeconfig.metadata().is_ok_and(|it| it.len() > 0),
+            "{} is empty or missing",
+            kubeconfig.display()
+        );
+        let mut command = self.command(self.path("bin/kubectl"));
+        command.arg("--kubeconfig").arg(kubeconfig);
+        Ok(command)
+    }
+
+    pub fn spawn(&self, name: &str, mut command: Command) -> anyhow::Result<()> {
+        let log = File::create(self.path(&format!("{name}.log")))?;
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn();
+        let child = child.with_context(|| format!("cannot start {:?}", command.get_program()))?;
+        lock(&self.processes).push(Process {
+            name: name.to_owned(),
+            command,
+            child,
+        });
+        Ok(())
+    }
+
+    pub fn proxy(&self, name: &str, kubeconfig: &Path) -> anyhow::Result<Api> {
+        let api = Api {
+            socket: self.path(&format!("{name}.socket")),
+        };
+        let mut command = self.kubectl(kubeconfig)?;
+        command
+            .args(["proxy", "--append-server-path", "--unix-socket"])
+            .arg(&api.socket);
+        self.spawn(&format!("{name}-proxy"), command)?;
+        retry(name, || {
+            api.request("GET", "/api/v1/namespaces/default", None)?
+                .context("no namespace")
+        })?;
+        Ok(api)
+    }
+
+    /// Kills a process, or starts it again.
+    pub fn set_running(&self, name: &str, is_running: bool) -> anyhow::Result<()> {
+        let mut processes = lock(&self.processes);
+        let process = processes
+            .iter_mut()
+            .find(|it| it.name == name)
+            .with_context(|| format!("{name} has no process"))?;
+        if is_running {
+            process.child = process.command.spawn()?;
+        } else {
+            process.child.kill().and_then(|()| process.child.wait())?;
+        }
+        Ok(())
+    }
+
+    fn control_plane(&self, verb: &str, name: &str, port: &str) -> Command {
+        let mut command = self.command(kit_scripts().join("control-plane.sh"));
+        command
+            .args([verb, name, port])
+            .arg(self.path("kube"))
+            .envs(CONTROL_PLANE);
+        command
+    }
+
+    /// Starts the control plane of `member-NUMBER`, and returns its kubeconfig. Without nodes, its pods stay pending.
+    pub fn start_control_plane(&mut self, number: u16, has_nodes: bool) -> anyhow::Result<PathBuf> {
+        if self.control_planes.is_empty() {
+            std::fs::create_dir(self.path("kube"))?;
+            std::os::unix::fs::symlink(&self.options.kit, self.path("kube/bin"))?;
+        }
+        let (name, port) = (
+            format!("member-{number}"),
+            (self.options.port + 10 * number).to_string(),
+        );
+        let (mut up, kubeconfig) = (
+            self.control_plane("up", &name, &port),
+            self.path(&format!("{name}.kubeconfig")),
+        );
+        self.control_planes.push((name.clone(), port));
+        output(up.envs((!has_nodes).then_some(("PARTS", "api kcm"))), "")?;
+        std::fs::copy(
+            self.path(&format!("kube/cp/{name}/admin.kubeconfig")),
+            &kubeconfig,
+        )?;
+        if has_nodes {
+            output(
+                self.command(kit_scripts().join("fake-nodes.sh"))
+                    .arg("3")
+                    .arg(&kubeconfig)
+                    .arg("kubectl"),
+                "",
+            )?;
+        }
+        Ok(kubeconfig)
+    }
+}
+
+impl Drop for Rig {
+    fn drop(&mut self) {
+        for Process { child, .. } in lock(&self.processes).iter_mut().rev() {
+            let _ended_already = child.kill().and_then(|()| child.wait());
+        }
+        for (name, port) in &self.control_planes {
+            if let Err(error) = output(&mut self.control_plane("down", name, port), "") {
+                say(&format!("cannot stop {name}: {error:#}"));
+            }
+        }
+    }
+}

@@ -1,0 +1,14 @@
+- title: Applications with and without selfHeal
+  files:
+    top/all.yaml: [{Application: healed}, {Application: drifts, spec: {syncPolicy: {automated: {selfHeal: false}}}}]
+    healed/all.yaml: [{ConfigMap: a}, {ConfigMap: b}]
+    drifts/all.yaml: [{ConfigMap: c}, {ConfigMap: d}]
+- title: the objects drift
+  kubectl: ['patch configmap a c -p {"data":{"v":"drift","extra":"field"}}', delete configmap b]
+- title: a commit changes another object
+  files:
+    drifts/all.yaml: [{ConfigMap: c}, {ConfigMap: d, data: {v: two}}]
+  differences:
+    - gap: "Without `selfHeal`, a commit repairs the drift only of the objects that it changes. Argo CD applies all of them."
+      original: ["ConfigMap c {data:{extra:field,v:one}}"]
+      root: ["ConfigMap c {data:{extra:field,v:drift}}"]
