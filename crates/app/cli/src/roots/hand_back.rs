@@ -74,9 +74,9 @@ pub async fn hand_back(
 
     let held = Vec::from_iter(
         all.planned
-            .iter()
-            .filter(|it| !it.1.holds.is_empty())
-            .map(|it| &**it.0),
+            .keys()
+            .map(String::as_str)
+            .filter(|it| hold_of(&all, it).is_some()),
     )
     .join(",");
     let mark = json!({"metadata": {"annotations": {HANDING_BACK: target.id, HELD: held}}, "spec": {"suspend": true}});
@@ -134,6 +134,15 @@ pub async fn hand_back(
     Ok(())
 }
 
+/// Returns why an application is held in any of its clusters.
+fn hold_of<'a>(all: &'a Applications, name: &'a str) -> Option<&'a String> {
+    let planned = all.planned.get(name)?;
+    let own = all
+        .variants(name)
+        .filter(|it| planned.directories.contains(it.0) && it.1.suspended_by.is_none());
+    planned.holds.iter().chain(own.flat_map(|it| &it.1.holds)).next()
+}
+
 /// Builds the newest commit and checks that it is delivered, or builds the commit of an interrupted command.
 async fn build(
     hub: &Hub,
@@ -176,7 +185,7 @@ async fn build(
     let hold = |name: &str| {
         Some(format!(
             "{name} cannot be built on this machine: {}",
-            all.planned.get(name)?.holds.first()?
+            hold_of(&all, name)?
         ))
     };
     // A Source stays Ready for a moment after an undo.
