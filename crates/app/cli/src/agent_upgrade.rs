@@ -21,7 +21,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn read(hub: &Hub, cluster: Value) -> Member {
     let deployment = async {
-        let client = fleet_status::member_client(
+        let client = fleet_client::member_client(
             hub,
             meta::namespace(&cluster),
             ManagedCluster::view(&cluster).spec().cluster_id(),

@@ -123,10 +123,7 @@ impl ChartOptions {
                     plain_http: false,
                 };
                 let (packed, mut spec) = (
-                    chart
-                        .pack(&helm::Helm::new(helm::Options::default()))
-                        .await
-                        .map_err(Error::Failed)?,
+                    chart.pack(&helm::Helm::new(helm::Options::default())).await?,
                     json!({}),
                 );
                 packed.warnings.iter().for_each(|it| hub.warn(it));

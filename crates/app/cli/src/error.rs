@@ -73,6 +73,13 @@ impl From<application::Error> for Error {
     }
 }
 
+/// They quote a repository, which must not control the terminal.
+impl From<adoption::Findings> for Error {
+    fn from(findings: adoption::Findings) -> Self {
+        Self::Failed(Vec::from_iter(findings.to_string().lines().map(fleet_client::sanitize)).join("\n"))
+    }
+}
+
 impl Collect for Error {
     fn is_fatal(&self) -> bool {
         matches!(self, Self::Output(_))

@@ -6,14 +6,14 @@ use std::time::Duration;
 use application::DryRunMode;
 use application::source::change;
 use application::write::WriteResult;
-use fleet_api::sources::{FETCH, REPORTED, SOURCES, SYNCED, Source};
+use fleet_api::sources::{REPORTED, SOURCES, SYNCED, Source};
 use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
 use crate::Error;
 pub use crate::plan::new_source::{DryRunOutput, dry_run};
-pub use application::source::{Application, Operation, of_subscription};
+pub use application::source::{Application, Operation, await_report, of_subscription};
 use fleet_client::sanitize;
 use fleet_client::{Hub, SubscriptionName};
 
@@ -130,34 +130,6 @@ async fn commit_status_problem(hub: &Hub, source: &Value) -> Option<String> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Returns whether the controllers have acted on a Source's spec, and on its last request.
-pub(crate) fn has_reported(source: &Value) -> bool {
-    let status = Source::view(source).status();
-    status.observed_generation() == Some(meta::generation(source))
-        && status.last_handled_fetch() == meta::annotation(source, FETCH)
-}
-
-pub(crate) async fn await_report(hub: &Hub, mut source: Value, wait: Duration) -> Result<Value, Error> {
-    let (title, started) = (
-        format!("Source {}", meta::namespaced_name(&source)),
-        tokio::time::Instant::now(),
-    );
-    while !has_reported(&source) {
-        if started.elapsed() > wait {
-            return Err(Error::Failed(format!(
-                "the controllers have not reported on {title} within {wait:?} (--timeout)"
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        source = hub
-            .client
-            .get(&SOURCES, Some(meta::namespace(&source)), meta::name(&source))
-            .await
-            .map_err(Error::hub(format!("cannot get {title}")))?;
-    }
-    Ok(source)
 }
 
 pub(crate) fn print_remotes<'a>(

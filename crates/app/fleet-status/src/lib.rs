@@ -9,4 +9,4 @@ pub mod monitoring;
 pub mod overview;
 mod read;
 
-pub use read::{Causes, UnavailableItems, member_client, read_snapshot, read_with_causes, selected_by};
+pub use read::{Causes, UnavailableItems, read_snapshot, read_with_causes, selected_by};

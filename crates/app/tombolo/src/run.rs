@@ -532,7 +532,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             }
             let read = gitops::render_checkout(&source, directory, &context)
                 .await
-                .map_err(cli::Error::Failed)?;
+                .map_err(cli::Error::from)?;
             options.siblings = gitops::siblings(&hub, &source, directory, &helm).await?;
             return cli::plan_source(&hub, &source, read, options, &args.output, out).await;
         }

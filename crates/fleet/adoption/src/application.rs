@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::data::{has_prune_guard, is_skipped_by_flux};
-use fleet_api::feed::{Feed, HELM_CHART};
+use fleet_api::feed::HELM_CHART;
 use fleet_api::releases::{Release, chart_name};
 use fleet_api::rollouts::ClusterGate;
 use fleet_api::roots::Terms;
@@ -12,15 +12,10 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::flux::{HELM_RELEASE, is_definition, is_suspended};
-use crate::{Built, Fingerprint, Id, Object};
+use crate::{Built, Describe as _, Findings, Fingerprint, Id, Object};
 
 /// The limit on nested definitions.
 pub(crate) const MAX_DEPTH: usize = 32;
-
-/// Returns the hold for a problem of a definition.
-pub(crate) fn about(position: &str, object: &Value, problem: &str) -> String {
-    format!("{position}: {}: {problem}", Feed::from_object(object))
-}
 
 /// The applications of one directory of a root, by the names of their Sources.
 pub type Tree = BTreeMap<String, Application>;
@@ -38,11 +33,13 @@ pub struct Application {
     /// Empty if it cannot be built. Otherwise its manifests, and then each release that was translated.
     pub content: Content,
     /// Why it keeps what it runs.
-    pub holds: Vec<String>,
+    pub holds: Findings,
     /// Why single releases keep what they run, while the rest is delivered.
-    pub release_holds: Vec<String>,
+    pub release_holds: Findings,
     /// Whether the definitions in it are in effect, so that one that is missing has been removed.
     pub is_read: bool,
+    /// Whether its build is empty, and pruning all that it has had needs an `allowEmpty` that it lacks.
+    pub refuses_to_empty: bool,
     /// What it gives its children, unless it is held or suspended. The default stands for no children.
     pub defines: Option<Fingerprint>,
     /// The definition that suspends it in this directory's clusters.
@@ -76,9 +73,10 @@ impl Application {
             ancestors: Vec::new(),
             orphaned_by: Vec::new(),
             content: Content::default(),
-            holds: Vec::new(),
-            release_holds: Vec::new(),
+            holds: Findings::default(),
+            release_holds: Findings::default(),
             is_read: false,
+            refuses_to_empty: false,
             defines: None,
             suspended_by: None,
             health_checks: Vec::new(),
@@ -87,8 +85,9 @@ impl Application {
     }
 
     /// Adds a problem of its definition.
-    pub fn hold(&mut self, problem: &str) {
-        self.holds.push(about(&self.position, &self.definition, problem));
+    pub fn hold(&mut self, problems: impl Into<Findings>) {
+        self.holds
+            .add(problems.into().of(&self.definition).in_file(&self.position));
     }
 
     pub fn id(&self) -> Id {

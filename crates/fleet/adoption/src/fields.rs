@@ -10,6 +10,8 @@ use machinery::json::{entries, items};
 use machinery::meta;
 use serde_json::Value;
 
+use crate::{Describe as _, Finding, Findings};
+
 const TABLES: [&str; 3] = [
     include_str!("fields/argocd.txt"),
     include_str!("fields/kustomize.txt"),
@@ -81,23 +83,25 @@ fn parse() -> Option<BTreeMap<&'static str, Kind>> {
 
 impl Row {
     /// Only the values of an enumeration are quoted, because others may come from a Secret.
-    fn problem(&self, value: &Value) -> Option<String> {
-        let expect = |is_valid: bool, expected: &str| (!is_valid).then(|| format!("it must be {expected}"));
+    fn problem(&self, value: &Value) -> Option<Finding> {
+        let expect =
+            |is_valid: bool, expected: &str| (!is_valid).then(|| format!("it must be {expected}").into());
         match self.accepts {
             _ if self.effect == "holds" => {
                 (value != false && value != "" && !value.as_array().is_some_and(Vec::is_empty))
-                    .then(|| format!("it is not supported; {}", self.note))
+                    .then(|| "it is not supported".remedy(self.note))
             }
             "any" => None,
             "string" => expect(value.is_string(), "a string"),
             "boolean" => expect(value.is_boolean(), "true or false"),
             "integer" => expect(value.is_i64(), "an integer"),
             "map" => match entries(value).find(|it| !it.1.is_string() && !it.1.is_null()) {
-                Some((key, _)) => Some(format!("the value of {key} must be a string")),
+                Some((key, _)) => Some(format!("the value of {key} must be a string").into()),
                 None => expect(value.is_object(), "a map"),
             },
-            all => (!all.split('|').any(|it| value == it))
-                .then(|| format!("{value} is not supported; use {}", all.replace('|', " or "))),
+            all => (!all.split('|').any(|it| value == it)).then(|| {
+                format!("{value} is not supported").remedy(format!("use {}", all.replace('|', " or ")))
+            }),
         }
     }
 }
@@ -123,15 +127,15 @@ impl Field {
     fn check(&self, path: &str, value: &Value, found: &mut Found) {
         let problems = &mut found.problems;
         if let Some(row) = self.row {
-            return problems.extend(row.problem(value).map(|it| format!("{path}: {it}")));
+            return problems.extend(row.problem(value).map(|it| it.at(path)));
         } else if !value.is_object() {
-            return problems.push(format!("{path}: it must be an object"));
+            return problems.push("it must be an object".at(path));
         }
         let missing = self
             .fields
             .iter()
             .filter(|it| it.1.is_required && value[it.0].is_null());
-        problems.extend(missing.map(|it| format!("{path}.{}: it is required", it.0)));
+        problems.extend(missing.map(|it| "it is required".at(format!("{path}.{}", it.0))));
         for (name, value) in entries(value).filter(|it| !it.1.is_null()) {
             let path = format!("{path}.{name}");
             match self.fields.get(name) {
@@ -140,7 +144,7 @@ impl Field {
                 Some(field) if value.is_array() => items(value)
                     .enumerate()
                     .for_each(|it| field.check(&format!("{path}[{}]", it.0), it.1, found)),
-                Some(_) => found.problems.push(format!("{path}: it must be a list")),
+                Some(_) => found.problems.push("it must be a list".at(path)),
             }
         }
     }
@@ -148,7 +152,7 @@ impl Field {
 
 #[derive(Default)]
 struct Found {
-    problems: Vec<String>,
+    problems: Vec<Finding>,
     /// The paths of the fields that the table lacks.
     unknown: Vec<String>,
 }
@@ -177,21 +181,21 @@ pub fn ignored(object: &Value) -> Vec<String> {
     kind.map(|it| it.check(object).unknown).unwrap_or_default()
 }
 
-/// Returns why an object holds its application. Each message starts with the field.
-pub fn check(object: &Value) -> Vec<String> {
+/// Returns why an object holds its application.
+pub fn check(object: &Value) -> Findings {
     let Some(kind) = KINDS.get(meta::kind(object)) else {
-        return vec![format!("kind: {} is not supported", object["kind"])];
+        return format!("{} is not supported", object["kind"]).at("kind").into();
     };
     if !kind.api_versions.iter().any(|it| it == meta::api_version(object)) {
-        return vec![format!(
-            "apiVersion: {} is not supported; use {}",
-            object["apiVersion"], kind.api_versions[0]
-        )];
+        return format!("{} is not supported", object["apiVersion"])
+            .remedy(format!("use {}", kind.api_versions[0]))
+            .at("apiVersion")
+            .into();
     }
     let Found { problems, unknown } = kind.check(object);
     let refused = unknown.iter().filter(|_| !kind.ignores_unknown());
     refused
-        .map(|it| format!("{it}: this field is not known"))
+        .map(|it| "this field is not known".at(it))
         .chain(problems)
         .collect()
 }

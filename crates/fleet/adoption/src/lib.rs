@@ -5,6 +5,7 @@
 mod application;
 pub mod argocd;
 pub mod fields;
+mod finding;
 pub mod flux;
 mod object;
 pub mod parents;
@@ -12,6 +13,7 @@ pub mod request;
 mod scope;
 
 pub use crate::application::{Application, Content, Part, Tree, guard};
+pub use crate::finding::{Describe, Finding, Findings, Remedy};
 pub use crate::object::{Fingerprint, Id, Interner, Object};
 pub use crate::request::{Built, Request};
 pub use crate::scope::Inputs;

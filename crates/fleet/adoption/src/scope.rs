@@ -11,12 +11,12 @@ use serde_json::Value;
 
 use crate::parents::Record;
 use crate::request::Origin;
-use crate::{Built, Fingerprint, Id, Object, Request};
+use crate::{Built, Describe, Finding, Findings, Fingerprint, Id, Object, Remedy, Request};
 
 /// What a translation gets from outside.
 pub trait Inputs {
     /// Returns `None` until the request is built. `key` is its fingerprint.
-    fn built(&self, key: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, String>>;
+    fn built(&self, key: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, Findings>>;
 
     /// Returns the hub's copy of a Secret or ConfigMap.
     fn copy(&self, kind: &str, id: &Id) -> Option<Object>;
@@ -27,35 +27,38 @@ pub trait Inputs {
     }
 }
 
-/// Why a definition is not translated. A message starts with the field.
+/// Why a definition is not translated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Stop {
-    Hold(String),
+    Hold(Findings),
     /// Another application may yet turn out to deliver it.
-    Missing(String),
+    Missing(Findings),
     /// It waits for a build.
     Pending,
 }
 
-impl From<String> for Stop {
-    fn from(message: String) -> Self {
-        Self::Hold(message)
+impl<T: Into<Findings>> From<T> for Stop {
+    fn from(findings: T) -> Self {
+        Self::Hold(findings.into())
     }
 }
 
 impl Stop {
-    pub(crate) fn message(self) -> String {
+    pub(crate) fn findings(self) -> Findings {
         match self {
-            Self::Hold(message) | Self::Missing(message) => message,
-            Self::Pending => "its build has not finished".to_owned(),
+            Self::Hold(all) | Self::Missing(all) => all,
+            Self::Pending => "its build has not finished".into(),
         }
     }
+}
 
-    /// Puts a field or object before the message.
-    pub(crate) fn at(self, field: &str) -> Self {
+impl Describe for Stop {
+    type Output = Self;
+
+    fn edit(self, edit: impl Fn(Finding) -> Finding) -> Self {
         match self {
-            Self::Hold(it) => Self::Hold(format!("{field}: {it}")),
-            Self::Missing(it) => Self::Missing(format!("{field}: {it}")),
+            Self::Hold(it) => Self::Hold(it.edit(edit)),
+            Self::Missing(it) => Self::Missing(it.edit(edit)),
             Self::Pending => Self::Pending,
         }
     }
@@ -118,12 +121,12 @@ impl<'a> Scope<'a> {
         found
     }
 
-    fn copy_command(&self, kind: &str, id: &Id) -> String {
+    fn copy_command(&self, kind: &str, id: &Id) -> Remedy {
         let (root, namespace) = (meta::name(self.root), meta::namespace(self.root));
-        format!(
-            "`tombolo source copy {root} {}/{id} -n {namespace}`",
+        Remedy::Copy(format!(
+            "tombolo source copy {root} {}/{id} -n {namespace}",
             kind.to_lowercase()
-        )
+        ))
     }
 
     /// Returns an object that the root delivers or defines. A Secret or ConfigMap may also be a copy on the hub.
@@ -134,11 +137,10 @@ impl<'a> Scope<'a> {
         );
         found.ok_or_else(|| {
             Stop::Missing(match kind {
-                "Secret" | "ConfigMap" => format!(
-                    "no application delivers the content of {kind} {id}; copy it from the clusters with {}",
-                    self.copy_command(kind, id)
-                ),
-                _ => format!("no application defines {kind} {id}"),
+                "Secret" | "ConfigMap" => format!("no application delivers the content of {kind} {id}")
+                    .remedy(self.copy_command(kind, id))
+                    .into(),
+                _ => format!("no application defines {kind} {id}").into(),
             })
         })
     }
@@ -153,11 +155,9 @@ impl<'a> Scope<'a> {
     /// Returns a Secret with credentials or keys, which never come from Git.
     pub(crate) fn credentials(&self, id: &Id) -> Result<Object, Stop> {
         self.copy("Secret", id).ok_or_else(|| {
-            format!(
-                "the hub does not have Secret {id}; copy it from the clusters with {}",
-                self.copy_command("Secret", id)
-            )
-            .into()
+            format!("the hub does not have Secret {id}")
+                .remedy(self.copy_command("Secret", id))
+                .into()
         })
     }
 

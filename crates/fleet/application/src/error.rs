@@ -112,6 +112,10 @@ pub enum Error {
     ManagedBySource(String),
     #[error("cannot delete {title}: subscription {user:?} uses it; remove it from the feeds first")]
     InUse { title: String, user: String },
+    #[error("the controllers have not reported on {title} within {limit:?} (--timeout)")]
+    Unreported { title: String, limit: Duration },
+    #[error("Source {name} has not finished within {limit:?} (--timeout); see `tombolo status {name}`")]
+    Unfinished { name: String, limit: Duration },
     #[error("{title} is still terminating after {limit:?}, and waits for {blocker}")]
     StillTerminating {
         title: String,
@@ -183,6 +187,8 @@ impl Error {
             | Self::CannotOrphan { .. }
             | Self::ManagedBySource(_)
             | Self::InUse { .. }
+            | Self::Unreported { .. }
+            | Self::Unfinished { .. }
             | Self::StillTerminating { .. } => ErrorKind::Failed,
         })
     }

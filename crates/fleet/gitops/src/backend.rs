@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use helm::Helm;
 
-use crate::build::{Build, Context, Problems, Settings, build};
+use crate::build::{Build, Context, Findings, Settings, build};
 use crate::fetch::commits::Logged;
 use crate::fetch::credentials::Credentials;
 use crate::fetch::refs::{Refs, Target};
@@ -79,7 +79,7 @@ pub trait Backend: fmt::Debug + Send + Sync {
         tree: &'a Arc<Tree>,
         settings: &'a Settings,
         context: &'a Context,
-    ) -> BoxFuture<'a, Result<Build, Problems>>;
+    ) -> BoxFuture<'a, Result<Build, Findings>>;
 
     /// Posts a commit status. It follows no redirect.
     fn post_status(&self, request: StatusRequest) -> Response<'_, http::Response<Vec<u8>>> {
@@ -141,7 +141,7 @@ impl Backend for Tools {
         tree: &'a Arc<Tree>,
         settings: &'a Settings,
         context: &'a Context,
-    ) -> BoxFuture<'a, Result<Build, Problems>> {
+    ) -> BoxFuture<'a, Result<Build, Findings>> {
         build(tree, settings, context).boxed()
     }
 }

@@ -18,7 +18,7 @@ use crate::fetch::github::Tokens;
 use crate::fetch::repository::{Download, Repository};
 use crate::remotes::{Attempt, Remotes};
 use crate::roots::{Applications, Copies, Expander, Live, Records};
-use crate::{Backend, Build, Context, LocalRepositories, Remote, Settings, Tools, plan, secrets};
+use crate::{Backend, Build, Context, Findings, LocalRepositories, Remote, Settings, Tools, plan, secrets};
 
 /// What the controller would apply.
 pub struct BuiltCommit {
@@ -46,9 +46,9 @@ pub async fn fetch_newest(
     owner: &Owner,
     helm: &Helm,
     now: Timestamp,
-) -> Result<Fetched, String> {
+) -> Result<Fetched, Findings> {
     if let Owner::Frozen(reason) = owner {
-        return Err(reason.clone());
+        return Err(reason.clone().into());
     }
     let team = owner.team().map(|it| &*it.team);
     let spec = plan::admit(source, &LocalRepositories::All, team).map_err(|it| it.message)?;
@@ -76,7 +76,11 @@ pub async fn fetch_newest(
     };
     let mut repository = Repository::new(Arc::clone(&backend), 0);
     repository.refresh(&remote, None).await;
-    let target = repository.refs.as_ref()?.resolve(remote.spec.reference, "")?;
+    let target = repository
+        .refs
+        .as_ref()
+        .map_err(String::clone)?
+        .resolve(remote.spec.reference, "")?;
     let download = repository.download(&remote, &target).await?;
     let checkout = &download.checkout;
     let name = checkout.target.name();
@@ -97,7 +101,7 @@ pub async fn fetch_newest(
 impl Fetched {
     /// # Errors
     /// As for [`fetch_newest`].
-    pub async fn build(&self, source: &Value) -> Result<BuiltCommit, String> {
+    pub async fn build(&self, source: &Value) -> Result<BuiltCommit, Findings> {
         let (context, settings, backend) = (
             &self.context,
             Settings::of(source),
@@ -109,7 +113,7 @@ impl Fetched {
             backend.build(&self.download.checkout.tree, &settings, context)
         })
         .await;
-        let mut build = built.map_err(|it| it.to_string())?;
+        let mut build = built?;
         build
             .directory
             .select(source, context.clusters.iter().map(|it| &**it));
@@ -124,7 +128,7 @@ impl Fetched {
     ///
     /// # Errors
     /// If its path names no directory, or the hub cannot be read.
-    pub async fn expand(&self, hub: &Hub, root: &Value) -> Result<Applications, String> {
+    pub async fn expand(&self, hub: &Hub, root: &Value) -> Result<Applications, Findings> {
         let remotes = &self.context.remotes;
         let repo = Files::of_commit(&self.download.checkout.tree, remotes.own_url(), remotes);
         expand(hub, root, &self.target, repo, &self.context).await
@@ -138,7 +142,7 @@ pub(crate) async fn expand(
     target: &crate::Target,
     repo: Files,
     context: &Context,
-) -> Result<Applications, String> {
+) -> Result<Applications, Findings> {
     let live = application::source::roots::deliveries(hub, root)
         .await
         .map_err(|it| Chain(&it).to_string())?;

@@ -16,6 +16,7 @@ mod remotes;
 mod report;
 pub mod roots;
 mod secrets;
+pub mod takeover;
 mod tool;
 mod webhook;
 
@@ -32,7 +33,7 @@ pub use crate::backend::{Backend, Checkout, Remote, Response, Tools};
 pub use crate::build::pack::{Chart, Packed};
 pub use crate::build::sops::Keys;
 pub use crate::build::working_copy::{checkout_context, expand_checkout, render_checkout, siblings};
-pub use crate::build::{Build, Context, Problems, Settings, build, check_charts};
+pub use crate::build::{Build, Context, Findings, Settings, build, check_charts};
 pub use crate::dry_run::{BuiltCommit, Fetched, fetch_newest};
 pub use crate::fetch::commits::Logged;
 pub use crate::fetch::refs::{Refs, Target};

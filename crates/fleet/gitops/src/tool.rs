@@ -74,14 +74,14 @@ pub(crate) async fn run(
 }
 
 /// Runs file operations off the async workers.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+pub(crate) async fn blocking<T: Send + 'static, E: From<String> + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
     // A runtime with one thread is a simulation, whose order of events another thread would upset.
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return work();
     }
     tokio::task::spawn_blocking(work)
         .await
-        .map_err(|error| error.to_string())?
+        .map_err(|error| E::from(error.to_string()))?
 }

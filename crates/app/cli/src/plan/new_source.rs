@@ -44,9 +44,7 @@ pub async fn dry_run(
     let owner = fleet_client::teams::tenancy(&hub.client)
         .await?
         .owner(meta::namespace(source));
-    let fetched = gitops::fetch_newest(hub, source, &owner, &helm, now)
-        .await
-        .map_err(|it| failed(&it))?;
+    let fetched = gitops::fetch_newest(hub, source, &owner, &helm, now).await?;
     let options = PlanOptions {
         helm: Some(helm),
         now: Some(now),
@@ -57,7 +55,7 @@ pub async fn dry_run(
         SOURCES.group, name.name, written.action
     );
     if Source::view(source).is_root() {
-        let all = fetched.expand(hub, source).await.map_err(|it| failed(&it))?;
+        let all = fetched.expand(hub, source).await?;
         if let DryRunOutput::Objects { show_secrets } = output {
             return super::root::print_objects(&all, show_secrets, out);
         }
@@ -65,7 +63,7 @@ pub async fn dry_run(
         super::root::dry_run(hub, source, &all, options, out).await?;
         return Ok(writeln!(out, "{last_line}")?);
     }
-    let mut built = fetched.build(source).await.map_err(|it| failed(&it))?;
+    let mut built = fetched.build(source).await?;
     built.build.directory.warnings.iter().for_each(|it| hub.warn(it));
     if let DryRunOutput::Objects { show_secrets } = output {
         for object in built.build.directory.objects {
@@ -85,7 +83,7 @@ pub async fn dry_run(
         std::mem::take(&mut built.build.directory),
     );
 
-    let refused = |error| failed(&built.build.problems(error).to_string());
+    let refused = |error| Error::from(built.build.problems(error));
     if Source::view(source).targets_hub() {
         let applied = application.apply_to_hub(
             directory.objects,
@@ -118,11 +116,6 @@ pub async fn dry_run(
     Ok(writeln!(out, "{last_line}")?)
 }
 
-/// The problems quote a repository, which must not control the terminal.
-pub(crate) fn failed(problems: &str) -> Error {
-    Error::Failed(Vec::from_iter(problems.lines().map(sanitize)).join("\n"))
-}
-
 /// Returns the ways to read each cluster of a plan, by its namespace.
 pub(super) async fn connect(hub: &Hub, plan: &Plan) -> Result<BTreeMap<String, Vec<Access>>, Error> {
     let planned = BTreeSet::from_iter(
@@ -135,7 +128,7 @@ pub(super) async fn connect(hub: &Hub, plan: &Plan) -> Result<BTreeMap<String, V
     for cluster in fleet_client::clusters::list(hub, "").await? {
         let (namespace, name) = (meta::namespace(&cluster), meta::name(&cluster));
         if planned.contains(namespace) {
-            let tunnel = fleet_status::member_client(
+            let tunnel = fleet_client::member_client(
                 hub,
                 namespace,
                 ManagedCluster::view(&cluster).spec().cluster_id(),

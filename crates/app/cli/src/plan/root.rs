@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::Path;
 
-use adoption::Object;
+use adoption::{Describe as _, Findings, Object};
 use application::plan::{Intent, Plan, PlanOptions, Sibling, masked, plan};
 use application::source::{Application, roots};
 use fleet_api::sources::{RENDERED_DIGEST, SYNCED, Source};
@@ -14,9 +14,9 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::PlanFormat;
-use super::new_source::{connect, failed};
+use super::new_source::connect;
 use super::report::{Heading, Report};
-use crate::roots::{failure, indent, survey};
+use crate::roots::{indent, survey};
 use crate::{Error, Format};
 
 /// Prints a document for each application of each directory.
@@ -35,23 +35,24 @@ pub(super) fn print_objects(
     let list = |all: &[Object]| Vec::from_iter(all.iter().map(show));
     let (mut print, mut problems) = (
         |it: Value| write!(out, "---\n{}", codec::yaml::to_string(&it)),
-        Vec::new(),
+        Findings::default(),
     );
     for (directory, tree) in &all.expansion.directories {
         if let Err(error) = tree {
-            problems.push(format!("directory {directory}: {error}"));
-            print(json!({"directory": directory, "error": error}))?;
+            problems.add(error.clone().within(format!("directory {directory}")));
+            print(json!({"directory": directory, "error": error.to_string(), "findings": error}))?;
         }
         for (name, it) in tree.iter().flatten() {
             let (parts, manifests) = (
                 &it.content.parts,
                 it.content.parts.first().cloned().unwrap_or_default(),
             );
-            let holds = [&it.holds[..], &it.release_holds].concat();
-            problems.extend_from_slice(&holds);
+            let findings = Findings::from_iter([it.holds.clone(), it.release_holds.clone()]);
+            let holds = Vec::from_iter(findings.iter().map(ToString::to_string));
+            problems.add(findings.clone());
             print(json!({
                 "directory": directory, "application": name, "parent": it.ancestors.first(), "position": it.position,
-                "definition": *it.definition, "holds": holds, "suspendedBy": it.suspended_by, "built": !parts.is_empty(),
+                "definition": *it.definition, "holds": holds, "findings": findings, "suspendedBy": it.suspended_by, "built": !parts.is_empty(),
                 "warnings": Vec::from_iter(parts.iter().flat_map(|it| it.warnings.iter().chain(it.built.iter().flat_map(|it| &it.warnings)))),
                 "objects": list(&manifests.objects), "skipped": list(&manifests.skipped),
                 "definitions": Vec::from_iter(manifests.definitions.iter().map(|it| &*it.0)),
@@ -59,7 +60,7 @@ pub(super) fn print_objects(
             }))?;
         }
     }
-    failure(problems)
+    Ok(problems.finish()?)
 }
 
 /// What a commit would do to the applications of a root.
@@ -68,7 +69,7 @@ struct Preview<'a> {
     plan: Plan,
     /// Each application's state, and its numbers of objects and releases.
     rows: BTreeMap<&'a str, (&'static str, usize, usize)>,
-    problems: Vec<String>,
+    problems: Findings,
 }
 
 impl<'a> Preview<'a> {
@@ -80,7 +81,7 @@ impl<'a> Preview<'a> {
     ) -> Result<Self, Error> {
         let (mut preview, mut changed) = (
             Self {
-                problems: all.problems.clone(),
+                problems: all.findings(),
                 ..Self::default()
             },
             Vec::new(),
@@ -134,9 +135,7 @@ impl<'a> Preview<'a> {
             preview
                 .rows
                 .insert(name, (state, objects.unwrap_or(0), releases.unwrap_or(0)));
-            preview
-                .problems
-                .extend(planned.problems().iter().map(|it| format!("{name}: {it}")));
+
             if ["new", "changed", "removed"].contains(&state) {
                 options
                     .siblings
@@ -160,9 +159,7 @@ impl<'a> Preview<'a> {
                 }
                 Err(error) => {
                     preview.rows.entry(name).and_modify(|it| it.0 = "refused");
-                    preview
-                        .problems
-                        .push(format!("{name}: {}", build.problems(error)));
+                    preview.problems.add(build.problems(error).within(name));
                 }
             }
         }
@@ -197,8 +194,8 @@ pub(super) async fn dry_run(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     if all.planned.is_empty() && all.problems.is_empty() {
-        return Err(failed(
-            "it selects no cluster; to check its directories without one, add --build-only",
+        return Err(Error::Failed(
+            "it selects no cluster; to check its directories without one, add --build-only".to_owned(),
         ));
     }
     let mut preview = Preview::new(hub, root, all, options).await?;
@@ -213,14 +210,14 @@ pub(super) async fn dry_run(
     preview.print_tree(all, out)?;
     preview
         .problems
-        .extend(survey::run(hub, root, all, &preview.plan).await?);
+        .add(survey::run(hub, root, all, &preview.plan).await?);
     let members = connect(hub, &preview.plan).await?;
     let report = Report::from(preview.plan);
     // Once the old tool is stopped, nothing would deliver to these clusters.
-    preview.problems.extend(report.holds());
+    preview.problems.add(Findings::from_iter(report.holds()));
     let report = report.with_errors(!preview.problems.is_empty());
     report.print_against(&members, Heading::Name, out).await?;
-    failure(preview.problems)
+    Ok(preview.problems.finish()?)
 }
 
 /// Prints what a working copy would change in a root's applications.
@@ -245,14 +242,16 @@ pub async fn plan_checkout(
             "--to: the plan of a root is for the clusters that it selects now".to_owned(),
         ));
     }
-    let all = gitops::expand_checkout(hub, root, directory, context)
-        .await
-        .map_err(|it| failed(&it))?;
+    let all = gitops::expand_checkout(hub, root, directory, context).await?;
     let preview = Preview::new(hub, root, &all, options).await?;
     if matches!(format, PlanFormat::Other(Format::Table | Format::Wide)) {
         preview.print_tree(&all, out)?;
         writeln!(out)?;
     }
     let report = Report::from(preview.plan).with_errors(!preview.problems.is_empty());
-    failure(preview.problems).and(super::print(&report, format, out))
+    preview
+        .problems
+        .finish()
+        .map_err(Error::from)
+        .and(super::print(&report, format, out))
 }

@@ -13,12 +13,12 @@ use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
 use fleet_api::roots::{FOR_CLUSTERS, FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
 use fleet_api::sources::Source;
 use fleet_client::{Hub, Lister as _, SubscriptionName};
+use gitops::takeover::member;
 use jiff::Timestamp;
 use k8s_client::DeleteOptions;
 use machinery::{ApiResource, meta, names};
 use serde_json::{Value, json};
 
-use super::member;
 use super::survey::name_clusters;
 use crate::Error;
 

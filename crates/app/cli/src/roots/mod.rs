@@ -1,20 +1,19 @@
 //! What the `source` commands do for a [root](fleet_api::roots).
 
-mod argocd;
 mod copy;
 mod hand_back;
-mod member;
+
 mod originals;
 pub(crate) mod survey;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
-use std::sync::Arc;
+
 use std::time::Duration;
 
 use application::DryRunMode;
-use application::source::{Operation, change, roots};
+use application::source::{Operation, await_report, change, has_reported, roots};
 use fleet_api::sources::{MODIFIED, SOURCES, SUSPENDED, SYNCED, Source};
 use fleet_client::{Hub, Lister as _, SubscriptionName, sanitize, subscriptions};
 use fleet_status::overview::{condition, source_tree};
@@ -27,11 +26,8 @@ pub use self::copy::{CopyOptions, copy};
 pub use self::hand_back::hand_back;
 pub(crate) use self::originals::warn_of_copies;
 use crate::Error;
-use crate::plan::new_source::failed;
-pub use crate::plan::root::plan_checkout;
-use crate::sources::{await_report, has_reported};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+pub use crate::plan::root::plan_checkout;
 
 /// Reads a root's `spec.rollout` from a file that has a Rollout, or only its spec.
 ///
@@ -89,25 +85,6 @@ pub(crate) async fn arrange_table(hub: &Hub, table: &mut Value, selector: &str) 
         row["cells"][0] = indent(place(row).1, meta::name(&row["object"])).into();
     }
     Ok(())
-}
-
-/// Fails with each distinct problem, and then with all the `--remote` flags that they name.
-pub(crate) fn failure(mut problems: Vec<String>) -> Result<(), Error> {
-    let mut seen = BTreeSet::new();
-    problems.retain(|it| seen.insert(it.clone()));
-    let prefixes = seen
-        .iter()
-        .flat_map(|it| it.split("--remote ").skip(1))
-        .filter_map(|it| it.split([' ', '`', ';', ',', ')', '\n']).next());
-    let prefixes = Vec::from_iter(BTreeSet::from_iter(prefixes));
-    problems.extend(
-        (prefixes.len() > 1).then(|| format!("the root needs --remote {}", prefixes.join(" --remote "))),
-    );
-    if problems.is_empty() {
-        Ok(())
-    } else {
-        Err(failed(&problems.join("\nerror: ")))
-    }
 }
 
 fn namespace<'a>(hub: &'a Hub, name: &'a SubscriptionName) -> Result<Option<&'a str>, Error> {
@@ -207,32 +184,6 @@ pub(crate) async fn sync_all(hub: &Hub, root: &Value, now: Timestamp) -> Result<
     sync_where(hub, root, Operation::Sync { force: false, now }, has_reported).await
 }
 
-/// Waits until a root has only applications that are done, and returns them.
-async fn await_all(
-    hub: &Hub,
-    root: &Value,
-    wait: Duration,
-    is_done: impl Fn(&Value) -> bool,
-) -> Result<Vec<Arc<Value>>, Error> {
-    let started = tokio::time::Instant::now();
-    loop {
-        let all = roots::applications(hub, root).await?;
-        match all
-            .iter()
-            .find(|it| !is_done(it))
-            .map(|it| meta::namespaced_name(it))
-        {
-            None => return Ok(all),
-            Some(name) if started.elapsed() > wait => {
-                return Err(Error::Failed(format!(
-                    "Source {name} has not finished within {wait:?} (--timeout); see `tombolo status {name}`"
-                )));
-            }
-            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    }
-}
-
 /// Waits until the applications have acted on their root's commit, and fails with those that are held or refused.
 pub(crate) async fn report(
     hub: &Hub,
@@ -255,8 +206,8 @@ pub(crate) async fn report(
         meta::is_deleting(it)
             || has_reported(it) && (is_current || condition(it, SYNCED)["status"] == "False")
     };
-    let (mut counts, mut problems) = (BTreeMap::new(), Vec::new());
-    for source in await_all(hub, root, wait, is_done)
+    let (mut counts, mut problems) = (BTreeMap::new(), adoption::Findings::default());
+    for source in roots::await_all(hub, root, wait, is_done)
         .await?
         .iter()
         .filter(|it| !meta::is_deleting(it))
@@ -278,7 +229,7 @@ pub(crate) async fn report(
         ]
         .contains(&reason)
         {
-            problems.push(format!("{}: {}", meta::name(source), text(&synced["message"])));
+            problems.add(format!("{}: {}", meta::name(source), text(&synced["message"])));
         }
     }
     let counts = Vec::from_iter(counts.iter().map(|(reason, count)| format!("{count} {reason}")));
@@ -291,5 +242,6 @@ pub(crate) async fn report(
             counts.join(", ")
         }
     )?;
-    failure(problems)
+    problems.add(adoption::Findings::from_iter(commit.warnings().iter()));
+    Ok(problems.finish()?)
 }

@@ -6,11 +6,11 @@ use fleet_api::clusters::ManagedCluster;
 use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
 use fleet_client::{Hub, sanitize};
 use gitops::roots::Copies;
+use gitops::takeover::member::{self, Member};
 use machinery::json::entries;
 use machinery::meta;
 use serde_json::Value;
 
-use super::member::{self, Member};
 use super::survey::name_clusters;
 
 /// Returns what differs in one cluster. An original that is missing may have been removed with Flux.

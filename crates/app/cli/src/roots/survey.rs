@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use adoption::Tree;
 use adoption::flux::live::{Comparison, missing_flags};
+use adoption::{Findings, Tree};
 use application::plan::Plan;
 use fleet_api::feed::Feed;
 use fleet_api::roots::IF_SERVED;
@@ -11,16 +11,16 @@ use fleet_api::sources::{Source, SourceFormat};
 use fleet_client::resolve::{ApiDiscovery, for_object};
 use fleet_client::{Hub, sanitize};
 use gitops::roots::Applications;
+use gitops::takeover::member::{self, Member};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::member::{self, Member};
 use crate::Error;
 
 const MAX_NAMED_CLUSTERS: usize = 5;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Finding {
+enum Note {
     Warning(String),
     Problem(String),
 }
@@ -33,12 +33,7 @@ pub(super) fn name_clusters(names: &[&str]) -> String {
 }
 
 /// Prints the warnings, and returns the problems. Each is reported once, with its clusters.
-pub(crate) async fn run(
-    hub: &Hub,
-    root: &Value,
-    all: &Applications,
-    plan: &Plan,
-) -> Result<Vec<String>, Error> {
+pub(crate) async fn run(hub: &Hub, root: &Value, all: &Applications, plan: &Plan) -> Result<Findings, Error> {
     let (clusters, kinds) = (
         application::source::list_clusters(hub, root).await?,
         hub.discover().await?,
@@ -66,7 +61,9 @@ pub(crate) async fn run(
                 .definitions()
                 .await
                 .map(|it| Comparison::new(tree, &it).surprises().collect()),
-            SourceFormat::Argocd => super::argocd::surprises(&member, root, &controllers, all).await,
+            SourceFormat::Argocd => {
+                gitops::takeover::argocd::surprises(&member, root, &controllers, all).await
+            }
         };
         let mut warnings = surprises
             .unwrap_or_else(|it| vec![format!("{title}'s definitions are not compared with Git: {it}")]);
@@ -83,14 +80,14 @@ pub(crate) async fn run(
         Ok(Vec::from_iter(
             warnings
                 .into_iter()
-                .map(Finding::Warning)
-                .chain(problems.into_iter().map(Finding::Problem)),
+                .map(Note::Warning)
+                .chain(problems.into_iter().map(Note::Problem)),
         ))
     });
-    let (mut findings, mut problems) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    let (mut findings, mut problems) = (BTreeMap::<_, Vec<_>>::new(), Findings::default());
     for (result, cluster) in results.await.into_iter().zip(&clusters) {
         for finding in result.unwrap_or_else(|it| {
-            vec![Finding::Warning(format!(
+            vec![Note::Warning(format!(
                 "{title} and the agent's permissions are not checked: {it}"
             ))]
         }) {
@@ -100,8 +97,8 @@ pub(crate) async fn run(
     for (finding, names) in findings {
         let names = name_clusters(&names);
         match finding {
-            Finding::Warning(it) => hub.warn(&sanitize(&format!("in {names}: {it}"))),
-            Finding::Problem(it) => problems.push(format!("in {names}: {it}")),
+            Note::Warning(it) => hub.warn(&sanitize(&format!("in {names}: {it}"))),
+            Note::Problem(it) => problems.add(format!("in {names}: {it}")),
         }
     }
     Ok(problems)

@@ -55,7 +55,7 @@ async fn connect(hub: &Hub, cluster: &Value, plan: &mut Plan<'_>) -> Result<Clie
     if can(&own, &plan.permission).await == Ok(true) {
         return Ok(own);
     }
-    let other = fleet_status::member_client(hub, meta::namespace(cluster), id)
+    let other = fleet_client::member_client(hub, meta::namespace(cluster), id)
         .await
         .map_err(|error| api_error(&error))?;
     if can(&other, &plan.permission).await? {

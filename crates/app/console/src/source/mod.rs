@@ -245,7 +245,7 @@ impl Source {
         let id = ManagedCluster::view(cluster).spec().cluster_id().to_owned();
         let key = format!("{namespace}/{id}");
         let connect = async move {
-            let client = fleet_status::member_client(&hub, &namespace, &id).await;
+            let client = fleet_client::member_client(&hub, &namespace, &id).await;
             let (response_bytes, total_bytes) = MEMBER_LIMITS;
             let read_limits = ReadLimits {
                 response_bytes,

@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use super::MAX_STREAMS;
 use crate::overview::{is_failing, qualified_name, unavailable_feeds};
-use crate::read::{member_client, pods_of, workloads_in};
+use crate::read::{pods_of, workloads_in};
 
 /// How long one member may take to list its pods.
 const DEADLINE: Duration = Duration::from_secs(8);
@@ -158,7 +158,7 @@ impl Target {
             meta::namespace(cluster),
             ManagedCluster::view(cluster).spec().cluster_id(),
         );
-        let member = member_client(hub, namespace, id).await?;
+        let member = fleet_client::member_client(hub, namespace, id).await?;
         let mut workloads = workloads_in(hub, namespace, &self.subscription, &self.feeds).await?;
         workloads.retain(|it| self.includes(&it.1));
         let (mut all, mut seen) = (Vec::new(), BTreeSet::new());

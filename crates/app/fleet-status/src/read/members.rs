@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use fleet_api::apps::DESCRIPTIONS;
 use fleet_api::feed::Feed;
-use fleet_api::kubernetes::{SECRETS, STATEFUL_SETS};
+use fleet_api::kubernetes::STATEFUL_SETS;
 use fleet_api::labels::SUBSCRIPTION_UID;
-use fleet_api::names::CHILD_DEPLOYER_SECRET;
+
 use fleet_api::run::RUN_ID;
-use fleet_client::{Error, Hub};
-use k8s_client::{Client, ListOptions, ReadLimits};
+use fleet_client::{Error, Hub, member_client};
+use k8s_client::{Client, ListOptions};
 use machinery::selector::LabelSelector;
 use machinery::{ApiResource, meta};
 use runtime::Chain;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::overview::{self, FailingPod, Probe};
 
@@ -23,8 +23,6 @@ const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event")
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum number of pods of a workload, and events of a pod, that are read.
 const MAX_OBJECTS: u32 = 500;
-/// The maximum size of a member's response.
-const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// Returns the pod that explains why a feed is unavailable in a cluster, or the error from querying the cluster.
 pub(super) async fn inspect(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, String> {
@@ -32,42 +30,6 @@ pub(super) async fn inspect(hub: &Hub, probe: &Probe) -> Result<Option<FailingPo
         Ok(outcome) => outcome.map_err(|error| Chain(&error).to_string()),
         Err(_) => Err(format!("no response within {}s", DEADLINE.as_secs())),
     }
-}
-
-/// Returns a client for the member with this cluster namespace and cluster ID. It acts as the deployer if the user may
-/// read that credential, and otherwise as the user.
-///
-/// # Errors
-/// Returns an [`Error`] if the member's credential is missing or the hub fails.
-pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Client, Error> {
-    let secret = hub
-        .client
-        .get(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
-        .await;
-    let read_limits = ReadLimits {
-        response_bytes: MAX_RESPONSE_BYTES,
-        ..ReadLimits::default()
-    };
-    // Impersonation does not nest, so the impersonator sends the deployer's credential for a user who could.
-    let as_deployer = json!({"verb": "impersonate", "resource": "users", "name": "clusternet"});
-    if secret.as_ref().is_err_and(k8s_client::Error::is_forbidden)
-        || match hub.impersonator {
-            Some(_) => !hub.is_allowed(as_deployer).await?,
-            None => hub.client.is_impersonating(),
-        }
-    {
-        let path = fleet_api::proxies::as_caller_path(id);
-        return Ok(hub.client.with_prefix(&path).with_read_limits(read_limits));
-    }
-    let secret = secret.map_err(Error::hub("cannot read its credential"))?;
-    let token = fleet_api::secret::text(&secret, "token");
-    let token =
-        token.ok_or_else(|| Error::Missing(format!("its Secret {CHILD_DEPLOYER_SECRET} has no token")))?;
-    let client = hub.impersonator.as_ref().unwrap_or(&hub.client);
-    let member = client.proxied_to_member(id, token.trim());
-    Ok(member
-        .map_err(Error::hub("cannot use its credential"))?
-        .with_read_limits(read_limits))
 }
 
 /// Lists the first 500 pods or ReplicaSets that a workload selects.

@@ -22,7 +22,7 @@ use serde_json::Value;
 
 pub(crate) use self::causes::hub_state;
 pub use self::causes::{Causes, UnavailableItems};
-pub use self::members::{member_client, selected_by};
+pub use self::members::selected_by;
 pub(crate) use self::members::{pods_of, workloads_in};
 use crate::overview::{self, Scope, Snapshot};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clock::{MutexExt as _, SplitMix};
 use futures::future::BoxFuture;
 use gitops::{
-    Backend, Build, Checkout, Context, Logged, Problems, Refs, Remote, Response, Settings, Target, Tree,
+    Backend, Build, Checkout, Context, Findings, Logged, Refs, Remote, Response, Settings, Target, Tree,
 };
 use machinery::json::text;
 use serde_json::Value;
@@ -224,7 +224,7 @@ impl Backend for Server {
         tree: &'a Arc<Tree>,
         settings: &'a Settings,
         context: &'a Context,
-    ) -> BoxFuture<'a, Result<Build, Problems>> {
+    ) -> BoxFuture<'a, Result<Build, Findings>> {
         Box::pin(async move {
             self.delay().await;
             let stale = self.0.locked().stale.as_deref().map(Commit::tree).transpose()?;

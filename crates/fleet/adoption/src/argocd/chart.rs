@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::source::Builder;
 use super::template::flatten;
 use super::{given, parse_yaml};
-use crate::Built;
 use crate::request::{Output, Rendering, clean};
 use crate::scope::Stop;
+use crate::{Built, Describe as _};
 use fleet_api::helm_values::{as_map, merge, parse_path, parse_value, set};
 
 const NULLS: &str = "a chart's values.yaml has null values, which Helm 3 and 4 pass to templates differently; check the dry run's changes";
@@ -25,8 +25,8 @@ impl Builder<'_> {
             .and_then(|it| it.split_once('/'));
         let (checkout, path) = match reference {
             _ if written.contains("://") || written.contains(['*', '?', '[']) => {
-                return Err("a URL or pattern is not supported; name files of a repository"
-                    .to_owned()
+                return Err("a URL or pattern is not supported"
+                    .remedy("name files of a repository")
                     .into());
             }
             Some((name, path)) => (
@@ -63,39 +63,33 @@ impl Builder<'_> {
         let parse = |content: &str| parse_yaml(content).ok().and_then(as_map);
         // Collecting them requests all at once.
         for (name, content) in Vec::from_iter(strings(&helm["valueFiles"]).map(|it| (it, self.file(it)))) {
-            let field = format!("valueFiles: {name}");
-            match content.map_err(|it| it.at(&field))? {
-                Some(it) => merge(
-                    &mut values,
-                    &parse(&it).ok_or(format!("{field}: it is not a YAML map"))?,
-                ),
-                None if helm["ignoreMissingValueFiles"] == true => {}
-                None => return Err(format!("{field}: not found in the repository").into()),
-            }
+            let parsed = content.and_then(|content| match content {
+                Some(it) => Ok(parse(&it).ok_or("it is not a YAML map")?),
+                None if helm["ignoreMissingValueFiles"] == true => Ok(json!({})),
+                None => Err("not found in the repository".into()),
+            });
+            merge(&mut values, &parsed.in_file(name).at("valueFiles")?);
         }
         let inline = if helm["valuesObject"].is_null() {
             parse(text(&helm["values"]))
         } else {
             as_map(helm["valuesObject"].clone())
         };
-        merge(
-            &mut values,
-            &inline.ok_or("values: it is not a YAML map".to_owned())?,
-        );
+        merge(&mut values, &inline.ok_or("it is not a YAML map").at("values")?);
         let mut integers = Vec::<String>::new();
         let mut parameters = Vec::from_iter(items(&helm["parameters"]));
         parameters.sort_by_key(|it| it["forceString"] == true);
         for it in parameters.into_iter().chain(items(&helm["fileParameters"])) {
             let field = format!("parameter {}", it["name"]);
-            let failed = |problem: &str| format!("{field}: {problem}");
+            let failed = |problem: &str| problem.at(&field);
             let value = if let Some(path) = it["path"].as_str() {
                 json!(
                     self.file(path)
-                        .map_err(|it| it.at(&field))?
+                        .at(&field)?
                         .ok_or(failed("its file is not in the repository"))?
                 )
             } else {
-                let written = self.substitute(text(&it["value"])).map_err(|it| failed(&it))?;
+                let written = self.substitute(text(&it["value"])).at(&field)?;
                 let escaped = if written.starts_with('{') {
                     written
                 } else {
@@ -151,7 +145,7 @@ impl Builder<'_> {
                 cluster
                     .capabilities
                     .as_ref()
-                    .map_err(|it| format!("cluster {}: {it}", cluster.name))
+                    .map_err(|it| it.as_str().within(format!("cluster {}", cluster.name)))
             })
             .transpose()?;
         let reported = reported.map_or(&Value::Null, |it| it);

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use super::source::Checkout;
 use super::template::{Syntax, flatten, normalize};
 use super::{API_VERSION, Cluster, SET, given, glob, parse_yaml};
-use crate::fields;
 use crate::request::clean;
 use crate::scope::{Scope, Stop};
+use crate::{Describe as _, Finding, fields};
 use fleet_api::helm_values::merge;
 
 /// The limit on the results of one generator. All of a set may have ten times as many.
@@ -22,24 +22,24 @@ pub(super) const MAX_RESULTS: usize = 50_000;
 const KINDS: [&str; 5] = ["list", "clusters", "git", "matrix", "merge"];
 
 /// Unlike in a label selector, keys and values may be any text.
-fn selects(selector: &Value, labels: &Value) -> Result<bool, String> {
+fn selects(selector: &Value, labels: &Value) -> Result<bool, Finding> {
     if let Some((field, _)) =
         entries(selector).find(|it| !["matchLabels", "matchExpressions"].contains(&&**it.0))
     {
-        return Err(format!("selector.{field}: this field is not known"));
+        return Err("this field is not known".at(format!("selector.{field}")));
     }
     let has_all = entries(&selector["matchLabels"]).all(|it| labels[it.0] == *it.1);
     items(&selector["matchExpressions"]).try_fold(has_all, |all, it| {
         let value = &labels[text(&it["key"])];
         match text(&it["operator"]) {
             operator @ ("In" | "NotIn") if list(&it["values"]).is_empty() => {
-                Err(format!("selector: {operator} of {} has no values", it["key"]))
+                Err(format!("{operator} of {} has no values", it["key"]).at("selector"))
             }
             operator @ ("In" | "NotIn") => {
                 Ok(all && list(&it["values"]).contains(value) == (operator == "In"))
             }
             operator @ ("Exists" | "DoesNotExist") => Ok(all && value.is_null() != (operator == "Exists")),
-            operator => Err(format!("selector: {operator:?} is not an operator")),
+            operator => Err(format!("{operator:?} is not an operator").at("selector")),
         }
     })
 }
@@ -55,8 +55,8 @@ impl Generators<'_> {
     pub(super) fn run(&self, generator: &Value) -> Result<Vec<Value>, Stop> {
         let alone = json!({"apiVersion": API_VERSION, "kind": SET, "spec": {"template": {}, "generators": [generator]}});
         fields::check(&alone)
-            .pop()
-            .map_or(Ok(()), |it| Err(it.replace("spec.generators[0].", "")))?;
+            .finish()
+            .edit(|it| it.below("spec.generators[0]"))?;
         let [(kind, spec)] =
             Vec::from_iter(entries(generator).filter(|it| KINDS.contains(&&**it.0) && !it.1.is_null()))[..]
         else {
@@ -74,7 +74,7 @@ impl Generators<'_> {
             _ => self.merge(spec),
         };
         let mut selected = Vec::new();
-        for it in all.map_err(|it| it.at(kind))? {
+        for it in all.at(kind)? {
             self.count.set(self.count.get() + 1);
             if generator["selector"].is_null() || selects(&generator["selector"], &flatten(&it).into())? {
                 selected.push(it);
@@ -100,7 +100,7 @@ impl Generators<'_> {
             }
         };
         if !parameters.is_object() {
-            return Err("its parameters must be maps".to_owned().into());
+            return Err("its parameters must be maps".into());
         }
         parameters = shape(parameters);
         if entries(&spec["values"]).next().is_some() {
@@ -117,7 +117,8 @@ impl Generators<'_> {
         let more = parse_yaml(text(&spec["elementsYaml"]))
             .ok()
             .filter(|it| it.is_array() || it.is_null())
-            .ok_or("elementsYaml: it is not a YAML list".to_owned())?;
+            .ok_or("it is not a YAML list")
+            .at("elementsYaml")?;
         items(&spec["elements"])
             .chain(items(&more))
             .map(|it| self.finish(it.clone(), spec))
@@ -197,10 +198,11 @@ impl Generators<'_> {
         }
         for (path, content) in paths.iter().zip(checkout.read(paths.clone())?) {
             let (directory, file) = path.rsplit_once('/').unwrap_or((".", path));
-            let document = parse_yaml(&content.unwrap_or_default()).map_err(|it| format!("{path}: {it}"))?;
+            let document = parse_yaml(&content.unwrap_or_default()).in_file(path)?;
             for it in document.as_array().cloned().unwrap_or(vec![document]) {
                 let parameters = fleet_api::helm_values::as_map(it)
-                    .ok_or_else(|| format!("{path}: it is not a map or a list of maps"))?;
+                    .ok_or("it is not a map or a list of maps")
+                    .in_file(path)?;
                 all.push(self.with_path(parameters, directory, Some(file), spec)?);
             }
         }
@@ -242,7 +244,7 @@ impl Generators<'_> {
     }
 
     /// Renders the second generator of a matrix. Its `values` may instead refer to its own parameters.
-    fn interpolate(&self, generator: &Value, parameters: &Value) -> Result<Value, String> {
+    fn interpolate(&self, generator: &Value, parameters: &Value) -> Result<Value, Finding> {
         let (mut generator, mut values) = (generator.clone(), json!({}));
         for kind in ["clusters", "git"] {
             for (key, it) in entries(
@@ -267,7 +269,7 @@ impl Generators<'_> {
     fn matrix(&self, spec: &Value) -> Result<Vec<Value>, Stop> {
         let ([first, second], mut all, mut is_pending) = (list(&spec["generators"]), Vec::new(), false)
         else {
-            return Err("generators: it needs exactly two".to_owned().into());
+            return Err("it needs exactly two".at("generators").into());
         };
         for outer in self.run(first)? {
             let results = self.run(&self.interpolate(second, &outer)?);
@@ -298,7 +300,9 @@ impl Generators<'_> {
                 let key = Value::from_iter(strings(&spec["mergeKeys"]).map(|key| (key, it[key].clone())))
                     .to_string();
                 if !seen.insert(key.clone()) {
-                    return Err(format!("generators[{index}]: two results have the keys {key}").into());
+                    return Err(format!("two results have the keys {key}")
+                        .at(format!("generators[{index}]"))
+                        .into());
                 } else if index == 0 {
                     all.insert(key, it);
                 } else if let Some(base) = all.get_mut(&key) {

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::given;
-use crate::Object;
+use crate::{Describe as _, Finding, Object};
 
 pub(super) const LOCAL_SERVER: &str = "https://kubernetes.default.svc";
 pub(super) const LOCAL_NAME: &str = "in-cluster";
@@ -104,7 +104,7 @@ impl Instance {
     }
 
     /// Returns the cluster of an Application's `destination`.
-    pub(super) fn destination(&self, root: &Value, destination: &Value) -> Result<&Cluster, String> {
+    pub(super) fn destination(&self, root: &Value, destination: &Value) -> Result<&Cluster, Finding> {
         let (name, server) = (
             given(&destination["name"]),
             given(&destination["server"]).map(|it| it.trim_end_matches('/')),
@@ -114,22 +114,20 @@ impl Instance {
                 .iter()
                 .filter(|it| name == Some(&it.name) || server == Some(&it.server)),
         );
-        let problem = match (name, server, &found[..]) {
-            (Some(_), Some(_), _) | (None, None, _) => {
-                "exactly one of name and server must be set".to_owned()
-            }
+        let problem: Finding = match (name, server, &found[..]) {
+            (Some(_), Some(_), _) | (None, None, _) => "exactly one of name and server must be set".into(),
             (_, _, [only]) => return Ok(only),
-            (_, _, [a, b, ..]) => format!("it means both {} and {}", a.name, b.name),
+            (_, _, [a, b, ..]) => format!("it means both {} and {}", a.name, b.name).into(),
             (Some(LOCAL_NAME), ..) | (_, Some(LOCAL_SERVER), _) => match self.local(root) {
                 Some(it) => return Ok(it),
-                None => "it is Argo CD's own cluster; name one of the root's clusters with --argocd-cluster"
-                    .to_owned(),
+                None => "it is Argo CD's own cluster"
+                    .remedy("name one of the root's clusters with --argocd-cluster"),
             },
-            (Some(name), ..) => format!("the root has no cluster {name:?}"),
+            (Some(name), ..) => format!("the root has no cluster {name:?}").into(),
             (_, Some(server), _) => {
-                format!("none of the root's clusters has the annotation {SERVER}: {server}")
+                format!("none of the root's clusters has the annotation {SERVER}: {server}").into()
             }
         };
-        Err(format!("spec.destination: {problem}"))
+        Err(problem).at("spec.destination")
     }
 }

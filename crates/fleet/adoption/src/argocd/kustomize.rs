@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::given;
 use super::source::Builder;
-use crate::Built;
 use crate::request::Output;
 use crate::scope::Stop;
+use crate::{Built, Describe as _};
 
 /// Appends an item, in place of one with the same name.
 fn put(list: &mut Value, item: Value) {
@@ -52,11 +52,7 @@ impl Builder<'_> {
     pub(super) fn kustomization(&self, file: &str) -> Result<Arc<Built>, Stop> {
         let mut edited = None;
         if entries(&self.source["kustomize"]).next().is_some() {
-            edited = Some(
-                self.edit(self.document(file)?)
-                    .map_err(|it| it.at("kustomize"))?
-                    .into(),
-            );
+            edited = Some(self.edit(self.document(file)?).at("kustomize")?.into());
         }
         self.checkout.build(&self.path, Output::Kustomized(edited))
     }
@@ -80,7 +76,7 @@ impl Builder<'_> {
             let count = it["count"]
                 .as_i64()
                 .or(text(&it["count"]).parse().ok())
-                .ok_or_else(|| format!("replicas: {}: it is not a number", it["count"]))?;
+                .ok_or_else(|| format!("{}: it is not a number", it["count"]).at("replicas"))?;
             put(
                 &mut document["replicas"],
                 json!({"name": it["name"], "count": count}),
@@ -112,7 +108,10 @@ impl Builder<'_> {
                     .is_some()
                     && settings[force] != true
                 {
-                    return Err(format!("{field}: the kustomization already has {key}; set {force}").into());
+                    return Err(format!("the kustomization already has {key}")
+                        .remedy(format!("set {force}"))
+                        .at(field)
+                        .into());
                 }
             }
         }

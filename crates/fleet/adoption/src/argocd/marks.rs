@@ -14,7 +14,7 @@ use machinery::{builtin, meta, names};
 use serde_json::{Value, json};
 
 use super::{given, instance, intended_kind, is_definition, matches, source};
-use crate::{Built, Fingerprint, Part, fields};
+use crate::{Built, Describe as _, Finding, Fingerprint, Part, fields};
 
 /// Those that Argo CD reads on an Application.
 const OPTIONS: &str = "CreateNamespace Prune Delete Replace RespectIgnoreDifferences ApplyOutOfSyncOnly ClientSideApplyMigration \
@@ -90,17 +90,17 @@ struct Marker<'a> {
 }
 
 /// Sorts and marks the objects of an Application.
-pub(super) fn translate(application: &Value, root: &Value, built: Built) -> Result<Part, String> {
+pub(super) fn translate(application: &Value, root: &Value, built: Built) -> Result<Part, Finding> {
     let (policy, namespace) = (
         Policy::of(application),
         text(&application["spec"]["destination"]["namespace"]),
     );
     if policy.prunes() && policy.has("PrunePropagationPolicy=orphan") {
-        let problem =
-            "dependents are always deleted with their owner; annotate the objects with Prune=false instead";
-        return Err(format!(
-            "spec.syncPolicy.syncOptions: PrunePropagationPolicy=orphan: {problem}"
-        ));
+        return Err(
+            "PrunePropagationPolicy=orphan: dependents are always deleted with their owner"
+                .remedy("annotate the objects with Prune=false instead")
+                .at("spec.syncPolicy.syncOptions"),
+        );
     }
     let (mut marker, mut distinct) = (
         Marker {
@@ -141,9 +141,7 @@ pub(super) fn translate(application: &Value, root: &Value, built: Built) -> Resu
             .clone()
             .unwrap_or_else(|| format!("the build of {}", meta::name(application)));
         let title = Feed::from_object(&object);
-        marker
-            .add(object, &position)
-            .map_err(|it| format!("{position}: {title}: {it}"))?;
+        marker.add(object, &position).of_feed(&title).in_file(&position)?;
     }
     Ok(Part {
         built: Some(
@@ -238,7 +236,7 @@ impl Marker<'_> {
         object
     }
 
-    fn add(&mut self, mut object: Value, position: &str) -> Result<(), String> {
+    fn add(&mut self, mut object: Value, position: &str) -> Result<(), Finding> {
         let (kind, all) = (
             meta::gvk(&object),
             BTreeSet::from_iter(hooks::of(&object).map(|it| it.0)),
@@ -257,9 +255,8 @@ impl Marker<'_> {
             meta::ensure_annotations(&mut object).remove(HELM_HOOK);
             self.part.skipped.push(object.into());
         } else if is_definition(&object) {
-            names::is_dns1123_label(meta::namespace(&object))
-                .map_err(|it| format!("metadata.namespace: {it}"))?;
-            names::is_dns1123_subdomain(meta::name(&object)).map_err(|it| format!("metadata.name: {it}"))?;
+            names::is_dns1123_label(meta::namespace(&object)).at("metadata.namespace")?;
+            names::is_dns1123_subdomain(meta::name(&object)).at("metadata.name")?;
             if kind.kind == super::PROJECT && !self.policy.is_automated() {
                 self.warn(&object, "an edit of it takes effect without an approval");
             }
@@ -268,15 +265,12 @@ impl Marker<'_> {
             }
             self.part.definitions.push((object.into(), position.to_owned()));
         } else if let Some(intended) = intended_kind(&object) {
-            return Err(format!(
-                "kind: {:?} is not a kind of {}; use {intended}",
-                kind.kind, kind.group
-            ));
+            return Err(format!("{:?} is not a kind of {}", kind.kind, kind.group)
+                .remedy(format!("use {intended}"))
+                .at("kind"));
         } else if ["apps.tombolo.io", "apps.clusternet.io"].contains(&&*kind.group) {
-            return Err(
-                "a root does not deliver the hub's kinds; use a Source without format, or the root's rollout"
-                    .to_owned(),
-            );
+            return Err("a root does not deliver the hub's kinds"
+                .remedy("use a Source without format, or the root's rollout"));
         } else {
             self.apply_policy(&mut object, !phases.is_empty());
             self.order(object, &phases)?;
@@ -352,7 +346,7 @@ impl Marker<'_> {
     }
 
     /// Adds an object at its wave, and a Job once for each of its phases.
-    fn order(&mut self, mut object: Value, phases: &[Hook]) -> Result<(), String> {
+    fn order(&mut self, mut object: Value, phases: &[Hook]) -> Result<(), Finding> {
         let wave = WAVES
             .iter()
             .find_map(|it| meta::annotation(&object, it)?.parse::<i32>().ok())
@@ -377,7 +371,7 @@ impl Marker<'_> {
             if let Some(when) = when.filter(|it| *it == When::Before || is_job) {
                 meta::set_annotation(&mut copy, RUN, when.as_str());
             } else if acts && when.is_some() {
-                return Err(format!("annotation {HOOK}: only a Job can run at {hook}"));
+                return Err(format!("only a Job can run at {hook}").at(format!("annotation {HOOK}")));
             } else if when == Some(When::After) {
                 meta::set_annotation(&mut copy, STEP, &i32::MAX.to_string());
             }

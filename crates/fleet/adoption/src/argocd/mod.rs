@@ -22,6 +22,7 @@ use serde_json::Value;
 pub use self::instance::{Cluster, Instance};
 pub use self::project::allows_repository;
 pub use self::walk::{Translation, Translator};
+use crate::Finding;
 
 const APPLICATION: &str = "Application";
 const SET: &str = "ApplicationSet";
@@ -51,9 +52,11 @@ fn given(field: &Value) -> Option<&str> {
 }
 
 /// In a pattern that `has_segments`, `*` does not match a slash.
-fn glob(pattern: &str, has_segments: bool) -> Result<GlobMatcher, String> {
+fn glob(pattern: &str, has_segments: bool) -> Result<GlobMatcher, Finding> {
     let built = GlobBuilder::new(pattern).literal_separator(has_segments).build();
-    built.map(|it| it.compile_matcher()).map_err(|it| it.to_string())
+    built
+        .map(|it| it.compile_matcher())
+        .map_err(|it| it.to_string().into())
 }
 
 fn matches(pattern: &str, text: &str) -> bool {
@@ -63,7 +66,7 @@ fn matches(pattern: &str, text: &str) -> bool {
 }
 
 /// Parses the first document. The error quotes nothing, because values may be secret.
-fn parse_yaml(text: &str) -> Result<Value, String> {
+fn parse_yaml(text: &str) -> Result<Value, Finding> {
     let documents = codec::yaml::parse_with(text, codec::yaml::Duplicates::LastWins, &Default::default());
     Ok(documents
         .ok()

@@ -10,8 +10,8 @@ use machinery::{builtin, meta};
 use serde_json::Value;
 
 use super::{given, glob, is_definition, matches, source};
-use crate::Part;
 use crate::request::normalize;
+use crate::{Finding, Part};
 
 pub(super) struct Project<'a> {
     pub(super) spec: &'a Value,
@@ -48,7 +48,7 @@ impl Project<'_> {
         text(&self.application["spec"]["destination"]["namespace"])
     }
 
-    fn check_namespace(&self, namespace: &str) -> Result<(), String> {
+    fn check_namespace(&self, namespace: &str) -> Result<(), Finding> {
         let verdicts = items(&self.spec["destinations"]).map(|rule| {
             let of = |field: &str, all: &[&str]| verdict(text(&rule[field]), |it| matches_any(it, all));
             match (
@@ -66,18 +66,16 @@ impl Project<'_> {
                 "destinations does not allow the namespace {namespace:?} of {}",
                 self.names[0]
             )
+            .into()
         })
     }
 
     /// Checks what is known before the build.
-    pub(super) fn admit(&self) -> Result<(), String> {
+    pub(super) fn admit(&self) -> Result<(), Finding> {
         for (field, source) in source::sources(self.application) {
             let url = text(&source["repoURL"]);
             if !allows_repository(strings(&self.spec["sourceRepos"]), url) {
-                return Err(format!(
-                    "sourceRepos does not allow {} in {field}",
-                    normalize(url)
-                ));
+                return Err(format!("sourceRepos does not allow {} in {field}", normalize(url)).into());
             }
         }
         self.check_namespace(self.namespace())
@@ -108,7 +106,7 @@ impl Project<'_> {
     }
 
     /// Checks the objects and definitions. Returns the custom kinds that are allowed only if the member has them in namespaces.
-    pub(super) fn check(&self, part: &Part) -> Result<Vec<String>, String> {
+    pub(super) fn check(&self, part: &Part) -> Result<Vec<String>, Finding> {
         let mut confined = BTreeSet::new();
         let global = Vec::from_iter(
             part.objects
@@ -123,10 +121,11 @@ impl Project<'_> {
             if !self.allows(scope, object) {
                 return Err(format!(
                     "{scope}ResourceWhitelist and {scope}ResourceBlacklist do not allow {title}"
-                ));
+                )
+                .into());
             } else if !is_global {
                 self.check_namespace(meta::namespace(object))
-                    .map_err(|it| format!("{it} for {title}"))?;
+                    .map_err(|it| format!("{} for {title}", it.cause))?;
                 if builtin::resource_of_kind(&kind).is_none()
                     && !is_definition(object)
                     && !self.allows("cluster", object)
@@ -139,7 +138,7 @@ impl Project<'_> {
     }
 
     /// Returns who applies the objects, as `NAMESPACE/NAME`.
-    pub(super) fn account(&self) -> Result<Option<String>, String> {
+    pub(super) fn account(&self) -> Result<Option<String>, Finding> {
         let all = &self.spec["destinationServiceAccounts"];
         match items(all).find(|it| {
             matches_any(text(&it["server"]), &self.servers)
@@ -156,7 +155,7 @@ impl Project<'_> {
                 Ok(Some(format!("{namespace}/{name}")))
             }
             None if all[0].is_null() => Ok(None),
-            None => Err("destinationServiceAccounts has no entry for the destination".to_owned()),
+            None => Err("destinationServiceAccounts has no entry for the destination".into()),
         }
     }
 

@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use super::generators::Generators;
 use super::template::Syntax;
 use super::{API_VERSION, APPLICATION, Cluster, FINALIZER, given, parse_yaml, source};
-use crate::Object;
 use crate::scope::{Scope, Stop};
+use crate::{Describe as _, Finding, Object};
 
 /// Refuses a set that reads what a member can write. Without it, the set would silently yield something else.
-fn check_reads(spec: &Value, clusters: &[Cluster]) -> Result<(), String> {
+fn check_reads(spec: &Value, clusters: &[Cluster]) -> Result<(), Finding> {
     let written = spec.to_string().replace(['\\', '"', '`', ' '], "");
     let reads = |map: &str, key: &str| {
         ["", "."]
@@ -28,17 +28,17 @@ fn check_reads(spec: &Value, clusters: &[Cluster]) -> Result<(), String> {
             .any(|it| written.contains(&format!("{map}{it}{key}")))
     };
     if reads("labels", NODE_PREFIX) || spec["generators"].to_string().contains(NODE_PREFIX) {
-        return Err(format!(
-            "a cluster sets {NODE_PREFIX} itself, and could choose its content; use a label that is set on the hub"
-        ));
+        return Err(
+            format!("a cluster sets {NODE_PREFIX} itself, and could choose its content")
+                .remedy("use a label that is set on the hub"),
+        );
     }
     let found = clusters
         .iter()
         .find_map(|it| Some((&it.name, it.hidden.iter().find(|key| reads("annotations", key))?)));
     found.map_or(Ok(()), |(name, key)| {
-        Err(format!(
-            "cluster {name} may write its annotation {key}; list that in its annotation {PROTECTED}"
-        ))
+        Err(format!("cluster {name} may write its annotation {key}")
+            .remedy(format!("list that in its annotation {PROTECTED}")))
     })
 }
 
@@ -53,7 +53,7 @@ fn overlay(template: &mut Value, own: &Value) {
     }
 }
 
-fn application(set: &Value, template: &Value, parameters: &Value) -> Result<Value, String> {
+fn application(set: &Value, template: &Value, parameters: &Value) -> Result<Value, Finding> {
     let (spec, syntax) = (&set["spec"], Syntax::of(&set["spec"]));
     let mut result = syntax.value(template, parameters)?;
     for (field, source) in source::sources(template) {
@@ -61,7 +61,7 @@ fn application(set: &Value, template: &Value, parameters: &Value) -> Result<Valu
         patches
             .chain([&source["helm"]["values"]])
             .try_for_each(|it| syntax.check_yaml(text(it), parameters))
-            .map_err(|it| format!("{field}: {it}"))?;
+            .at(field)?;
     }
     if result["metadata"]["finalizers"][0].is_null()
         && spec["syncPolicy"]["preserveResourcesOnDeletion"] != true
@@ -74,8 +74,8 @@ fn application(set: &Value, template: &Value, parameters: &Value) -> Result<Valu
             .check_yaml(written, parameters)
             .and_then(|()| parse_yaml(&syntax.text(written, parameters)?));
         let mut patch = patch
-            .and_then(|it| fleet_api::helm_values::as_map(it).ok_or("it is not a map".to_owned()))
-            .map_err(|it| format!("templatePatch: {it}"))?;
+            .and_then(|it| fleet_api::helm_values::as_map(it).ok_or("it is not a map".into()))
+            .at("templatePatch")?;
         // Go templates often leave `spec:` without any field.
         patch
             .as_object_mut()
@@ -85,7 +85,7 @@ fn application(set: &Value, template: &Value, parameters: &Value) -> Result<Valu
     }
     merge_patch(&mut result, &fixed);
     names::is_dns1123_subdomain(meta::name(&result))
-        .map_err(|it| format!("metadata.name: {:?}: {it}", meta::name(&result)))?;
+        .map_err(|it| format!("{:?}: {it}", meta::name(&result)).at("metadata.name"))?;
     Ok(result)
 }
 
@@ -98,11 +98,10 @@ pub(super) fn generate(
     let (spec, mut seen) = (&set["spec"], BTreeSet::new());
     check_reads(spec, clusters)?;
     if spec["strategy"]["type"] == "RollingSync" && Source::view(scope.root).spec().rollout().is_null() {
-        return Err(
-            "spec.strategy.type: RollingSync: give the root its steps as waves, with --rollout"
-                .to_owned()
-                .into(),
-        );
+        return Err("RollingSync is not supported"
+            .remedy("give the root its steps as waves, with --rollout")
+            .at("spec.strategy.type")
+            .into());
     }
     let generators = Generators {
         syntax: Syntax::of(spec),
@@ -115,15 +114,13 @@ pub(super) fn generate(
         entries(generator).for_each(|it| overlay(&mut template, &it.1["template"]));
         let all = generators
             .run(generator)
-            .map_err(|it| it.at(&format!("spec.generators[{index}]")))?;
+            .at(format!("spec.generators[{index}]"))?;
         let render = |parameters| match application(set, &template, parameters) {
             Ok(it) if seen.insert(meta::name(&it).to_owned()) => Ok(it.into()),
-            Ok(it) => Err(format!(
-                "spec.template: two Applications have the name {}",
-                meta::name(&it)
-            )
-            .into()),
-            Err(problem) => Err(format!("spec.template: {problem}").into()),
+            Ok(it) => Err(format!("two Applications have the name {}", meta::name(&it))
+                .at("spec.template")
+                .into()),
+            Err(problem) => Err(problem.at("spec.template").into()),
         };
         all.iter().map(render).collect()
     };

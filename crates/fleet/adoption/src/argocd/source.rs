@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::{API_VERSION, APPLICATION, Cluster, given, glob, instance, parse_yaml};
 use crate::request::{Artifact, Origin, Output, Repository, clean, normalize};
 use crate::scope::{Scope, Stop};
-use crate::{Built, Request, fields};
+use crate::{Built, Describe as _, Finding, Request, fields};
 
 /// Returns an Application's sources, each with its field.
 pub(super) fn sources(application: &Value) -> Vec<(String, &Value)> {
@@ -159,7 +159,7 @@ pub(super) fn build(
             (Some(_), _) => String::new(),
             (None, Some(path)) => clean(path),
             (None, None) if given(&source["ref"]).is_some() => continue,
-            (None, None) => return Err(format!("{field}: it needs a path or a chart").into()),
+            (None, None) => return Err("it needs a path or a chart".at(field).into()),
         };
         let built = Builder {
             application,
@@ -170,7 +170,7 @@ pub(super) fn build(
             all: &all,
         }
         .build()
-        .map_err(|it| it.at(field))?;
+        .at(field)?;
         result.objects.extend_from_slice(&built.objects);
         result.positions.extend_from_slice(&built.positions);
     }
@@ -193,12 +193,12 @@ impl Builder<'_> {
         match parse_yaml(&content.unwrap_or_default()) {
             Ok(Value::Null) => Ok(json!({})),
             Ok(map @ Value::Object(_)) => Ok(map),
-            _ => Err(format!("{}: it is not a YAML map", self.resolve(name)).into()),
+            _ => Err("it is not a YAML map".in_file(self.resolve(name)).into()),
         }
     }
 
     /// Replaces the variables of Argo CD's build environment. Any other becomes empty, and `$$` a dollar sign.
-    pub(super) fn substitute(&self, mut rest: &str) -> Result<String, String> {
+    pub(super) fn substitute(&self, mut rest: &str) -> Result<String, Finding> {
         let (spec, mut result) = (&self.application["spec"], String::new());
         let own = instance_name(self.application, self.checkout.scope.root);
         while let Some((before, after)) = rest.split_once('$') {
@@ -221,7 +221,7 @@ impl Builder<'_> {
                 Some("SOURCE_REPO_URL") => text(&self.source["repoURL"]),
                 Some("SOURCE_TARGET_REVISION") => text(&self.source["targetRevision"]),
                 Some(it) if it.starts_with("REVISION") => {
-                    return Err(format!("the variable {name} is not supported; commit the value"));
+                    return Err(format!("the variable {name} is not supported").remedy("commit the value"));
                 }
                 None if ["", "$"].contains(&name) => "$",
                 Some(_) | None => "",
@@ -245,9 +245,7 @@ impl Builder<'_> {
             let patch = self.document(name)?;
             merge_patch(&mut self.source, &patch);
             let merged = json!({"apiVersion": API_VERSION, "kind": APPLICATION, "spec": {"project": "", "destination": {}, "source": self.source}});
-            fields::check(&merged)
-                .pop()
-                .map_or(Ok(()), |it| Err(format!("{}: {it}", self.resolve(name))))?;
+            fields::check(&merged).finish().in_file(self.resolve(name))?;
         }
         let kustomization = ["kustomization.yaml", "kustomization.yml", "Kustomization"]
             .into_iter()
@@ -261,16 +259,14 @@ impl Builder<'_> {
             kustomization,
         ) {
             ([false, _, false], Some(name)) => self.kustomization(name),
-            ([false, true, false], None) => {
-                Err(format!("kustomize: {} has no kustomization.yaml", self.path).into())
-            }
+            ([false, true, false], None) => Err(format!("{} has no kustomization.yaml", self.path)
+                .at("kustomize")
+                .into()),
             ([is_chart, false, false], _) if is_chart || names.contains("Chart.yaml") => {
-                self.chart().map_err(|it| it.at("helm"))
+                self.chart().at("helm")
             }
             ([false, false, _], _) => self.directory(),
-            _ => Err("only one of helm, kustomize and directory may be set"
-                .to_owned()
-                .into()),
+            _ => Err("only one of helm, kustomize and directory may be set".into()),
         }
     }
 
@@ -279,9 +275,7 @@ impl Builder<'_> {
         // Two stars are not special, so `**/` needs a directory.
         let pattern = |field| {
             given(&settings[field])
-                .map(|it| {
-                    glob(&it.replace("**", "*"), false).map_err(|it| format!("directory.{field}: {it}"))
-                })
+                .map(|it| glob(&it.replace("**", "*"), false).at(format!("directory.{field}")))
                 .transpose()
         };
         let (include, exclude) = (pattern("include")?, pattern("exclude")?);
@@ -295,11 +289,10 @@ impl Builder<'_> {
                 && !exclude.iter().any(|it| it.is_match(name))
         });
         match names.iter().find(|it| it.ends_with(".jsonnet")) {
-            Some(name) => Err(format!(
-                "{}: Jsonnet is not supported; commit what it generates",
-                self.resolve(name)
-            )
-            .into()),
+            Some(name) => Err("Jsonnet is not supported"
+                .remedy("commit what it generates")
+                .in_file(self.resolve(name))
+                .into()),
             None => self
                 .checkout
                 .build(&self.path, Output::Manifests(Vec::from_iter(names))),

@@ -5,6 +5,7 @@ use machinery::json::{entries, items, strings, text};
 use serde_json::{Map, Value, json};
 
 use super::parse_yaml;
+use crate::{Describe as _, Finding};
 
 const HOST: Host = Host {
     missing_key: MissingKey::Default,
@@ -42,7 +43,7 @@ fn call(function: &str, arguments: &[Value]) -> Result<Value, String> {
                 .filter(|_| options[1] != false);
             json!(slug[..word_end.unwrap_or(limit)].trim_end_matches('-'))
         }
-        _ => parse_yaml(text(last))?,
+        _ => parse_yaml(text(last)).map_err(|it| it.cause)?,
     })
 }
 
@@ -63,18 +64,13 @@ pub(super) fn flatten(value: &Value) -> Map<String, Value> {
     flat.collect()
 }
 
-fn map_strings(value: &Value, edit: &dyn Fn(&str) -> Result<String, String>) -> Result<Value, String> {
+fn map_strings(value: &Value, edit: &dyn Fn(&str) -> Result<String, Finding>) -> Result<Value, Finding> {
     match value {
         Value::String(it) => edit(it).map(Value::from),
         Value::Array(all) => all.iter().map(|it| map_strings(it, edit)).collect(),
         Value::Object(all) => all
             .iter()
-            .map(|(key, it)| {
-                Ok((
-                    edit(key)?,
-                    map_strings(it, edit).map_err(|it| format!("{key}: {it}"))?,
-                ))
-            })
+            .map(|(key, it)| Ok((edit(key)?, map_strings(it, edit).at(key)?)))
             .collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) => Ok(value.clone()),
     }
@@ -98,14 +94,14 @@ impl Syntax {
         }
     }
 
-    pub(super) fn text(self, mut template: &str, parameters: &Value) -> Result<String, String> {
+    pub(super) fn text(self, mut template: &str, parameters: &Value) -> Result<String, Finding> {
         if self.is_go && template.contains("{{") {
             return Host {
                 missing_key: self.missing_key,
                 ..HOST
             }
             .render(template, parameters)
-            .map_err(|it| it.to_string());
+            .map_err(|it| it.to_string().into());
         }
         let mut result = String::new();
         while let Some((before, rest)) = template.split_once("{{")
@@ -122,12 +118,12 @@ impl Syntax {
         Ok(result + template)
     }
 
-    pub(super) fn value(self, template: &Value, parameters: &Value) -> Result<Value, String> {
+    pub(super) fn value(self, template: &Value, parameters: &Value) -> Result<Value, Finding> {
         map_strings(template, &|it| self.text(it, parameters))
     }
 
     /// Checks that a template of YAML has no more fields than with parameters that cannot end a string.
-    pub(super) fn check_yaml(self, template: &str, parameters: &Value) -> Result<(), String> {
+    pub(super) fn check_yaml(self, template: &str, parameters: &Value) -> Result<(), Finding> {
         let plain = map_strings(parameters, &|it| {
             Ok(it
                 .replace(['\n', '\r', '"', '\'', '{', '}'], "_")
@@ -153,10 +149,8 @@ impl Syntax {
             && count(&plain)
                 .is_some_and(|it| count(parameters) > Some(it) || is_valid(&plain) && !is_valid(parameters))
         {
-            return Err(
-                "a parameter would add fields to its YAML; quote it with toJson, or pass a map to toYaml"
-                    .to_owned(),
-            );
+            return Err("a parameter would add fields to its YAML"
+                .remedy("quote it with toJson, or pass a map to toYaml"));
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ fn application(spec: &str) -> Value {
     json!({"metadata": {"namespace": "argocd", "name": "web"}, "spec": patched(usual, spec)})
 }
 
-fn translate(spec: &str, object: &str) -> Result<Part, String> {
+fn translate(spec: &str, object: &str) -> Result<Part, crate::Finding> {
     let objects = vec![patched("apiVersion: v1, kind: ConfigMap, metadata: {name: a}", object).into()];
     marks::translate(
         &application(spec),
@@ -36,7 +36,7 @@ fn translate(spec: &str, object: &str) -> Result<Part, String> {
 /// Returns our annotations on the delivered objects, or the hold.
 fn annotations(spec: &str, object: &str) -> String {
     translate(spec, object).map_or_else(
-        |it| it,
+        |it| it.to_string(),
         |part| {
             let all = part
                 .objects
@@ -170,7 +170,7 @@ fn a_project_allows_only_what_it_lists() {
         let result = project
             .admit()
             .and_then(|()| project.check(&translate("", object)?))
-            .map_or_else(|it| it, |it| it.concat());
+            .map_or_else(|it| it.to_string(), |it| it.concat());
         assert_eq!(result.split(' ').next(), Some(expected), "{spec} {object}");
     }
 }

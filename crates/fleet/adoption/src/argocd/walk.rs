@@ -17,11 +17,14 @@ use super::instance::{self, LOCAL_NAME, LOCAL_SERVER};
 use super::marks::{self, Policy};
 use super::project::Project;
 use super::{API_VERSION, APPLICATION, Cluster, FINALIZER, Instance, PROJECT, SET, matches, set, source};
-use crate::application::{MAX_DEPTH, about};
+use crate::application::MAX_DEPTH;
 use crate::parents::Record;
 use crate::request::{clean, normalize};
 use crate::scope::{Memo, Scope, Stop};
-use crate::{Application, Fingerprint, Id, Inputs, Interner, Object, Part, Tree, fields};
+use crate::{
+    Application, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner, Object, Part, Tree,
+    fields,
+};
 
 const MAX_APPLICATIONS: usize = 4 * MAX_RESULTS;
 
@@ -102,7 +105,7 @@ impl Translator {
         reference: &str,
         instance: &Instance,
         inputs: &dyn Inputs,
-    ) -> Result<Translation, String> {
+    ) -> Result<Translation, Findings> {
         let mut walk = Walk {
             translator: self,
             instance,
@@ -120,12 +123,11 @@ impl Translator {
         let assumed = Object::from(first(root, instance));
         let part = walk
             .build(&assumed, instance.local(root), None, walk.scope)
-            .map_err(|it| it.message().replace("spec.source: ", ""))?;
+            .map_err(|it| it.findings().edit(|it| it.below("spec.source")))?;
         if part.definitions.is_empty() {
-            return Err(format!(
-                "{}: it has no Application or ApplicationSet of Argo CD",
-                instance.path
-            ));
+            return Err("it has no Application or ApplicationSet of Argo CD"
+                .in_file(&instance.path)
+                .into());
         }
         let top = match Vec::from_iter(part.definitions.iter().filter(|it| walk.has_root_path(&it.0)))[..] {
             [only] => only.clone(),
@@ -207,7 +209,7 @@ impl<'a> Walk<'a> {
         })
     }
 
-    fn destination(&self, definition: &Value) -> Result<&'a Cluster, String> {
+    fn destination(&self, definition: &Value) -> Result<&'a Cluster, Finding> {
         self.instance
             .destination(self.scope.root, &definition["spec"]["destination"])
     }
@@ -287,23 +289,19 @@ impl<'a> Walk<'a> {
     fn add(&mut self, mut found: Found) {
         let definition = found.1.definition.clone();
         let key = (meta::kind(&definition).to_owned(), Id::of(&definition));
-        let problems = match self.result.definitions.get(&key) {
+        let exclusion = match self.result.definitions.get(&key) {
             Some(known) if known["spec"] == definition["spec"] => return,
-            Some(_) => vec!["it is also defined with another spec".to_owned()],
+            Some(_) => Some("it is also defined with another spec".to_owned()),
             None if found.1.ancestors.len() >= MAX_DEPTH => {
-                vec![format!("definitions are nested more than {MAX_DEPTH} deep")]
+                Some(format!("definitions are nested more than {MAX_DEPTH} deep"))
             }
             None if self.result.definitions.len() + self.queue.len() > MAX_APPLICATIONS => {
-                vec![format!("there are more than {MAX_APPLICATIONS} definitions")]
+                Some(format!("there are more than {MAX_APPLICATIONS} definitions"))
             }
-            None => Vec::new(),
+            None => None,
         };
-        let is_excluded = !problems.is_empty();
-        let problems = if is_excluded {
-            problems
-        } else {
-            fields::check(&definition)
-        };
+        let is_excluded = exclusion.is_some();
+        let mut problems = exclusion.map_or_else(|| fields::check(&definition), Findings::from);
         if definition["spec"]["project"] != "" || !found.1.ancestors.is_empty() {
             self.result.definitions.entry(key).or_insert(definition.clone());
         }
@@ -316,11 +314,8 @@ impl<'a> Walk<'a> {
             self.add_children(&mut found);
         }
         let (name, mut application) = found;
-        application.holds = problems
-            .into_iter()
-            .chain(result.err().map(Stop::message))
-            .map(|it| about(&application.position, &definition, &it))
-            .collect();
+        problems.record(result.map_err(Stop::findings));
+        application.holds = problems.of(&definition).in_file(&application.position);
         application.content.finish();
         // One that is held and has no cluster is reported for all.
         let clusters = match self.destination(&definition) {
@@ -330,11 +325,9 @@ impl<'a> Walk<'a> {
         };
         for cluster in clusters {
             let clash = || {
-                about(
-                    &application.position,
-                    &definition,
-                    &format!("another definition has the Source {name}"),
-                )
+                format!("another definition has the Source {name}")
+                    .of(&definition)
+                    .in_file(&application.position)
             };
             let entry = self
                 .result
@@ -345,7 +338,7 @@ impl<'a> Walk<'a> {
             entry
                 .and_modify(|it| {
                     it.holds
-                        .push(application.holds.first().cloned().unwrap_or_else(clash))
+                        .add(application.holds.first().cloned().unwrap_or_else(clash))
                 })
                 .or_insert_with(|| application.clone());
         }
@@ -394,7 +387,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns an Application's project, unless that allows everything.
-    fn project(&self, application: &Application) -> Result<Option<Object>, String> {
+    fn project(&self, application: &Application) -> Result<Option<Object>, Findings> {
         let (name, namespace) = (
             text(&application.definition["spec"]["project"]),
             meta::namespace(&application.definition),
@@ -410,19 +403,26 @@ impl<'a> Walk<'a> {
             && !found
                 .is_some_and(|it| strings(&it["spec"]["sourceNamespaces"]).any(|it| matches(it, namespace)))
         {
-            return Err(format!(
-                "metadata.namespace: it is not in its project's sourceNamespaces; if Argo CD runs there, add --argocd-namespace {namespace}"
-            ));
+            return Err("it is not in its project's sourceNamespaces"
+                .remedy(format!(
+                    "if Argo CD runs there, add --argocd-namespace {namespace}"
+                ))
+                .at("metadata.namespace")
+                .into());
         }
-        match found.map(|it| fields::check(it).pop()) {
-            _ if found.is_some_and(|it| self.ambiguous.contains(meta::name(it))) => {
-                Err(format!("AppProject {name} has two definitions that differ"))
+        match found {
+            Some(it) if self.ambiguous.contains(meta::name(it)) => {
+                Err(format!("AppProject {name} has two definitions that differ").into())
             }
-            Some(Some(problem)) => Err(format!("AppProject {name}: {problem}")),
-            None if !["", "default"].contains(&name) => Err(format!(
-                "spec.project: no application defines AppProject {name}; commit it"
-            )),
-            Some(None) | None => Ok(found.cloned()),
+            Some(it) => fields::check(it)
+                .finish()
+                .within(format!("AppProject {name}"))
+                .map(|()| Some(it.clone())),
+            None if ["", "default"].contains(&name) => Ok(None),
+            None => Err(format!("no application defines AppProject {name}")
+                .remedy("commit it")
+                .at("spec.project")
+                .into()),
         }
     }
 
@@ -441,8 +441,8 @@ impl<'a> Walk<'a> {
         if !is_local {
             destination.clone()?;
         }
-        let (project, denied) = (self.project(application)?, |it| {
-            format!("AppProject {}: {it}", text(&definition["spec"]["project"]))
+        let (project, denied) = (self.project(application)?, |it: Finding| {
+            it.within(format!("AppProject {}", text(&definition["spec"]["project"])))
         });
         let (names, servers) = cluster
             .map(|it| (&*it.name, &*it.server))
@@ -467,7 +467,7 @@ impl<'a> Walk<'a> {
             project.add_windows(&mut application.gate, !policy.is_automated());
         }
         if !part.definitions.is_empty() && (!is_local || terms.service_account.is_some()) {
-            return Err("only an Application for Argo CD's own cluster, and without a ServiceAccount, can have definitions".to_owned().into());
+            return Err("only an Application for Argo CD's own cluster, and without a ServiceAccount, can have definitions".into());
         }
         application.is_read = part.objects.iter().any(|it| meta::annotation(it, HOOK).is_none())
             || !part.definitions.is_empty()

@@ -9,8 +9,8 @@ use machinery::patch::{json_patch, merge_patch};
 use serde_json::Value;
 
 use super::{HELM_RELEASE, KUSTOMIZATION, group};
-use crate::Id;
 use crate::scope::Delivered;
+use crate::{Describe as _, Finding, Id};
 
 pub(super) const OPERATOR_GROUP: &str = "fluxcd.controlplane.io";
 /// The Deployments that apply objects, and their ServiceAccounts.
@@ -75,13 +75,14 @@ fn instance(object: &Value) -> &Value {
 }
 
 /// Applies the patches that a FluxInstance has for the Kustomization which it creates.
-pub(super) fn patch_kustomization(mut definition: Value, object: &Value) -> Result<Value, String> {
+pub(super) fn patch_kustomization(mut definition: Value, object: &Value) -> Result<Value, Finding> {
     let is_instance = [HELM_RELEASE, "FluxInstance"].contains(&meta::kind(object));
     for (index, entry) in items(&instance(object)["kustomize"]["patches"])
         .enumerate()
         .filter(|_| is_instance)
     {
-        let failed = |problem: &dyn std::fmt::Display| format!("kustomize.patches[{index}]: {problem}");
+        let failed =
+            |problem: &dyn std::fmt::Display| problem.to_string().at(format!("kustomize.patches[{index}]"));
         let (patch, target) = (codec::yaml::parse_one(text(&entry["patch"])), &entry["target"]);
         let kind = target["kind"].as_str().or(patch.as_ref().ok().map(meta::kind));
         let names = target["name"].as_str().unwrap_or(FLUX_SYSTEM);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleet_api::annotations::RECREATE;
 use fleet_api::data::{has_flux_mark, ignore_content, is_skipped_by_flux};
-use fleet_api::feed::Feed;
+
 use fleet_api::flux::{NAME_LABEL, NAMESPACE_LABEL};
 use fleet_api::secret::{self, SOPS_CIPHERTEXT};
 use fleet_api::sources::FluxFlags;
@@ -17,7 +17,7 @@ use super::post_build::PostBuild;
 use super::{group, repository};
 use crate::request::{Artifact, Decryption, Output, clean};
 use crate::scope::{Scope, Stop};
-use crate::{Built, Id, Request};
+use crate::{Built, Describe as _, Finding, Id, Request};
 
 /// The fields that change what kustomize does.
 const SETTINGS: [&str; 8] = [
@@ -96,14 +96,13 @@ pub(super) fn build(
     scope: &Scope<'_>,
 ) -> Result<(Arc<Built>, Vec<Value>), Stop> {
     let (spec, path) = (&definition["spec"], text(&definition["spec"]["path"]));
-    let artifact = repository::artifact(&spec["sourceRef"], definition, flags, scope)
-        .map_err(|it| it.at("spec.sourceRef"))?;
+    let artifact = repository::artifact(&spec["sourceRef"], definition, flags, scope).at("spec.sourceRef")?;
     let may_use_root = root_keys.decrypt(&artifact);
     let decryption = match spec["decryption"]["secretRef"]["name"].as_str() {
         Some(name) => Some(Decryption::Secret(
             scope
                 .credentials(&Id::new(meta::namespace(definition), name))
-                .map_err(|it| it.at("spec.decryption.secretRef"))?,
+                .at("spec.decryption.secretRef")?,
         )),
         None => (may_use_root && spec["decryption"].is_object()).then_some(Decryption::Root),
     };
@@ -111,26 +110,26 @@ pub(super) fn build(
     let mut built = scope.build(request(artifact, path, spec, decryption))?;
     if built.has_remote_base && flags.no_remote_bases == Some(true) {
         return Err(
-            format!("spec.path: {path:?} has a remote base, which Flux's --no-remote-bases forbids").into(),
+            format!("{path:?} has a remote base, which Flux's --no-remote-bases forbids")
+                .at("spec.path")
+                .into(),
         );
     }
-    let about = |index: usize, problem: &str| {
+    let about = |index: usize, problem: Finding| {
         let position = built
             .positions
             .get(index)
             .and_then(Option::as_deref)
             .unwrap_or(path);
-        format!(
-            "{position}: {}: {problem}",
-            Feed::from_object(&built.objects[index])
-        )
+        problem.of(&built.objects[index]).in_file(position)
     };
     if let Some(index) = built.objects.iter().position(|it| is_encrypted(it)) {
         let held = |remedy: &str| {
             about(
                 index,
-                &format!("it is encrypted with SOPS, and was not decrypted; {remedy}"),
+                "it is encrypted with SOPS, and was not decrypted".remedy(remedy),
             )
+            .into()
         };
         // A binding that is yet to be found may show that its ServiceAccount is no tenant's.
         return Err(if is_denied {
@@ -148,8 +147,8 @@ pub(super) fn build(
     for (index, object) in built.objects.iter().enumerate() {
         let mut object = post_build
             .apply(object)
-            .map_err(|it| format!("spec.postBuild: {}", about(index, it)))?;
-        repository::check_system_source(&object, scope).map_err(|it| about(index, &it))?;
+            .map_err(|it| about(index, it.into()).at("spec.postBuild"))?;
+        repository::check_system_source(&object, scope).map_err(|it| about(index, it))?;
         meta::set_label(&mut object, NAME_LABEL, meta::name(definition));
         meta::set_label(&mut object, NAMESPACE_LABEL, meta::namespace(definition));
         for field in ["labels", "annotations"] {
@@ -166,7 +165,7 @@ pub(super) fn build(
 }
 
 /// Translates the marks on one of those objects, and the Kustomization's settings for it. Returns whether it is applied.
-pub(super) fn translate_marks(definition: &Value, object: &mut Value) -> Result<bool, String> {
+pub(super) fn translate_marks(definition: &Value, object: &mut Value) -> Result<bool, Finding> {
     let is_namespaced = || {
         builtin::resources()
             .iter()
@@ -175,11 +174,11 @@ pub(super) fn translate_marks(definition: &Value, object: &mut Value) -> Result<
     if is_skipped_by_flux(object) {
         return Ok(false);
     } else if meta::name(object).is_empty() {
-        return Err("metadata.name: it is required".to_owned());
+        return Err("it is required".at("metadata.name"));
     } else if meta::namespace(object).is_empty() && is_namespaced() {
-        return Err(
-            "metadata.namespace: it is required; set it, or the Kustomization's targetNamespace".to_owned(),
-        );
+        return Err("it is required"
+            .remedy("set it, or the Kustomization's targetNamespace")
+            .at("metadata.namespace"));
     }
     if has_flux_mark(object, "ssa", "IfNotPresent") {
         ignore_content(object);

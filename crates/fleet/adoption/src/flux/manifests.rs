@@ -14,7 +14,7 @@ use super::inventory::{self, Entry};
 use super::kustomization::RootKeys;
 use super::{HELM_RELEASE, KUSTOMIZATION, group, installation, is_definition, is_flux_kind, kustomization};
 use crate::scope::{Scope, Stop};
-use crate::{Fingerprint, Interner, Object, Part};
+use crate::{Describe as _, Finding, Findings, Fingerprint, Interner, Object, Part};
 
 /// A Kustomization without its releases.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Manifests {
     pub(super) part: Arc<Part>,
     pub(super) entries: Vec<Arc<Entry>>,
     /// About single objects. The definitions are read nevertheless.
-    pub(super) holds: Vec<String>,
+    pub(super) holds: Findings,
     /// Whether a definition cannot be identified.
     pub(super) is_incomplete: bool,
 }
@@ -50,10 +50,11 @@ pub(super) fn is_kept(definition: &Value, object: &Value) -> bool {
     definition["spec"]["prune"] != true || has_flux_mark(object, "prune", "disabled")
 }
 
-fn check_identity(object: &Value) -> Result<(), String> {
+fn check_identity(object: &Value) -> Result<(), Finding> {
     let (namespace, name) = (meta::namespace(object), meta::name(object));
-    names::is_dns1123_label(namespace).map_err(|it| format!("metadata.namespace: {namespace:?}: {it}"))?;
-    names::is_dns1123_subdomain(name).map_err(|it| format!("metadata.name: {name:?}: {it}"))
+    names::is_dns1123_label(namespace)
+        .map_err(|it| format!("{namespace:?}: {it}").at("metadata.namespace"))?;
+    names::is_dns1123_subdomain(name).map_err(|it| format!("{name:?}: {it}").at("metadata.name"))
 }
 
 /// Returns the definition that an object must be, because its API group has no other kind.
@@ -66,16 +67,14 @@ fn intended_kind(object: &Value) -> Option<&'static str> {
 }
 
 /// Returns whether an object is delivered.
-fn admit(definition: &Value, object: &mut Value) -> Result<bool, String> {
+fn admit(definition: &Value, object: &mut Value) -> Result<bool, Finding> {
     match (group(object), meta::kind(object)) {
         ("apps.tombolo.io" | "apps.clusternet.io", _) => {
-            return Err(
-                "a root does not deliver the hub's kinds; use a Source without format, or the root's rollout"
-                    .to_owned(),
-            );
+            return Err("a root does not deliver the hub's kinds"
+                .remedy("use a Source without format, or the root's rollout"));
         }
         (installation::OPERATOR_GROUP, "ResourceSet") => {
-            return Err("only the Flux Operator can expand it; commit what it generates".to_owned());
+            return Err("only the Flux Operator can expand it".remedy("commit what it generates"));
         }
         _ => {}
     }
@@ -96,7 +95,7 @@ pub(super) fn translate(
     interner: &mut Interner,
 ) -> Result<Arc<Manifests>, Stop> {
     let (built, objects) = kustomization::build(definition, root_keys, flags, scope)?;
-    let (mut part, mut holds, mut is_incomplete) = (Part::default(), Vec::new(), false);
+    let (mut part, mut holds, mut is_incomplete) = (Part::default(), Findings::default(), false);
     for (index, mut object) in objects.into_iter().enumerate() {
         let position = built.positions.get(index).cloned().flatten();
         let position =
@@ -107,11 +106,11 @@ pub(super) fn translate(
             checked.map(|()| part.definitions.push((object.into(), position.clone())))
         } else if let Some(kind) = intended_kind(&object) {
             is_incomplete = true;
-            Err(format!(
-                "kind: {:?} is not a kind of {}; use {kind}",
-                meta::kind(&object),
-                group(&object)
-            ))
+            Err(
+                format!("{:?} is not a kind of {}", meta::kind(&object), group(&object))
+                    .remedy(format!("use {kind}"))
+                    .at("kind"),
+            )
         } else if installation::starts_flux(&object) {
             part.warnings.push(installation::warning(&object));
             part.skipped.push(object.into());
@@ -120,7 +119,7 @@ pub(super) fn translate(
             admit(definition, &mut object)
                 .map(|it| if it { &mut part.objects } else { &mut part.skipped }.push(object.into()))
         };
-        holds.extend(result.err().map(|it| format!("{position}: {title}: {it}")));
+        holds.record(result.of_feed(&title).in_file(position));
     }
     part.built = Some(built);
     let part = part.finish(interner);

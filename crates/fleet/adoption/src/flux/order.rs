@@ -11,7 +11,9 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::KUSTOMIZATION;
-use crate::{Id, Tree};
+use crate::{Describe as _, Finding, Id, Tree};
+
+const FIELD: &str = "spec.dependsOn";
 
 /// The application and the HelmChart of each HelmRelease.
 pub(super) type Releases = BTreeMap<Id, (String, Option<Feed>)>;
@@ -81,13 +83,11 @@ impl Order<'_> {
     }
 
     /// Returns what the direct and indirect dependencies of an application must reach.
-    fn states(&self, name: &str) -> Result<States, String> {
+    fn states(&self, name: &str) -> Result<States, Finding> {
         let (definition, mut states) = (&self.tree[name].definition, States::new());
         let mut direct = items(&definition["spec"]["dependsOn"]).map(|it| Id::referenced(it, definition));
         if let Some(id) = direct.find(|it| !self.tree.contains_key(&it.application(self.root))) {
-            return Err(format!(
-                "spec.dependsOn: no application defines Kustomization {id}"
-            ));
+            return Err(format!("no application defines Kustomization {id}").at(FIELD));
         }
         let mut pending = Vec::from_iter(
             self.dependencies(definition)
@@ -101,10 +101,7 @@ impl Order<'_> {
                     reached_from.get(it).cloned()
                 }));
                 cycle.reverse();
-                return Err(format!(
-                    "spec.dependsOn: it is part of a cycle: {} -> {name}",
-                    cycle.join(" -> ")
-                ));
+                return Err(format!("it is part of a cycle: {} -> {name}", cycle.join(" -> ")).at(FIELD));
             } else if let Entry::Vacant(entry) = reached_from.entry(next.clone()) {
                 pending.extend(
                     self.add_readiness(&next, &mut states)
@@ -118,7 +115,7 @@ impl Order<'_> {
     }
 
     /// Flux creates a Kustomization only when its parent is applied, so a first delivery also waits for that.
-    pub(super) fn requirements(&self, name: &str) -> Result<Vec<Requirement>, String> {
+    pub(super) fn requirements(&self, name: &str) -> Result<Vec<Requirement>, Finding> {
         let (always, mut at_first) = (self.states(name)?, States::new());
         for ancestor in &self.tree[name].ancestors {
             let found = &self.tree[ancestor];
@@ -152,9 +149,10 @@ impl Order<'_> {
             });
             if let Some(held) = awaited.find_map(|it| Release::of(it).filter(|it| it.is_held)) {
                 return Err(format!(
-                    "spec.dependsOn: it waits for HelmRelease {}, which is held",
+                    "it waits for HelmRelease {}, which is held",
                     held.definition.join("/")
-                ));
+                )
+                .at(FIELD));
             }
         }
         let all = always.union(&at_first).map(|it| Requirement {

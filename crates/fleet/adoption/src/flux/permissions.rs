@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::group;
 use super::installation::CONTROLLERS;
-use crate::{Id, Object};
+use crate::{Finding, Id, Object};
 
 pub(super) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -150,13 +150,11 @@ impl Permissions {
         })
     }
 
-    pub(super) fn check(&self, account: Option<&Id>, object: &Value) -> Result<(), String> {
+    pub(super) fn check(&self, account: Option<&Id>, object: &Value) -> Result<(), Finding> {
         account
             .filter(|_| !self.may_create(account, object))
             .map_or(Ok(()), |it| {
-                Err(format!(
-                    "no binding in the repository lets ServiceAccount {it} create it"
-                ))
+                Err(format!("no binding in the repository lets ServiceAccount {it} create it").into())
             })
     }
 }

@@ -12,7 +12,7 @@ use super::envsubst::Variables;
 use super::inventory::is_placeholder;
 use super::kustomization::is_encrypted;
 use crate::scope::{Scope, Stop};
-use crate::{Built, Id};
+use crate::{Built, Describe as _, Finding, Id};
 
 const SUBSTITUTE: &str = "kustomize.toolkit.fluxcd.io/substitute";
 
@@ -42,29 +42,28 @@ impl PostBuild {
             let object = match (scope.object(kind, &id), own) {
                 (Ok(found), Some(own)) if is_encrypted(&found) => own.clone(),
                 (Err(_), Some(own)) => own.clone(),
-                (found, _) => found.map_err(|it| it.at(&field))?,
+                (found, _) => found.at(&field)?,
             };
             for part in ["data", "stringData"] {
                 all.add(&object, part)
-                    .map_err(|it| format!("{field}: {kind} {id}: {it}"))?;
+                    .at(part)
+                    .within(format!("{kind} {id}"))
+                    .at(&field)?;
             }
         }
-        all.add(spec, "substitute")
-            .map_err(|it| format!("spec.postBuild.{it}"))?;
+        all.add(spec, "substitute").at("spec.postBuild.substitute")?;
         all.is_enabled = !all.variables.values.is_empty() || spec["substituteStrategy"] == "Always";
         Ok(all)
     }
 
-    fn add(&mut self, holder: &Value, field: &str) -> Result<(), String> {
+    fn add(&mut self, holder: &Value, field: &str) -> Result<(), Finding> {
         let is_secret = meta::kind(holder) == "Secret";
         // An API server drops a null from a custom resource, and stores it as empty text in a built-in one.
         for (name, value) in entries(&holder[field]).filter(|it| !it.1.is_null() || field != "substitute") {
             if name.starts_with(|it: char| it.is_ascii_digit())
                 || !name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_')
             {
-                return Err(format!(
-                    "{field}: {name:?} is not a variable name; use letters, digits and _"
-                ));
+                return Err(format!("{name:?} is not a variable name").remedy("use letters, digits and _"));
             }
             let value = if value.is_null() {
                 Some(String::new())
@@ -75,7 +74,7 @@ impl PostBuild {
             };
             let value = value.ok_or_else(|| {
                 format!(
-                    "{field}: the value of {name} must be a string{}",
+                    "the value of {name} must be a string{}",
                     if is_secret { ", and in data base64" } else { "" }
                 )
             })?;

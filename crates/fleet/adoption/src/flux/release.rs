@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::{HELM_RELEASE, installation, permissions};
 use crate::scope::{Scope, Stop};
-use crate::{Id, Part};
+use crate::{Describe as _, Finding, Id, Part};
 
 /// Returns what names a definition's release, and a HelmChart with only that.
 fn identify(
@@ -28,7 +28,7 @@ fn identify(
     is_kept: bool,
     flags: &FluxFlags,
     root: &Value,
-) -> Result<(Release, Value), String> {
+) -> Result<(Release, Value), Finding> {
     let (mut release, namespace) = Release::named_by(definition);
     release.service_account = permissions::account(definition, flags).map(|it| it.name);
     check(definition, &release, namespace)?;
@@ -52,7 +52,7 @@ pub(super) fn translate(
 ) -> Result<Part, Stop> {
     let ((mut release, mut chart), mut part) =
         (identify(definition, is_kept, flags, scope.root)?, Part::default());
-    release.depends_on = dependencies(definition, scope).map_err(|it| it.at("spec.dependsOn"))?;
+    release.depends_on = dependencies(definition, scope).at("spec.dependsOn")?;
     machinery::patch::merge_patch(
         &mut chart["spec"],
         &chart::locate(definition, flags, scope, &mut part, &mut release)?,
@@ -82,7 +82,7 @@ pub(super) fn stopped(
     flags: &FluxFlags,
     root: &Value,
     is_held: bool,
-) -> Result<Part, String> {
+) -> Result<Part, Finding> {
     let ((mut release, mut chart), mut part) = (identify(definition, is_kept, flags, root)?, Part::default());
     part.warnings.extend((!is_held).then(|| {
         format!(
@@ -102,7 +102,7 @@ pub(super) fn stopped(
     Ok(part)
 }
 
-fn check(definition: &Value, release: &Release, namespace: &str) -> Result<(), String> {
+fn check(definition: &Value, release: &Release, namespace: &str) -> Result<(), Finding> {
     for (mark, value) in [
         ("reconcile", "disabled"),
         ("ssa", "Ignore"),
@@ -110,15 +110,17 @@ fn check(definition: &Value, release: &Release, namespace: &str) -> Result<(), S
     ] {
         if has_flux_mark(definition, mark, value) {
             return Err(format!(
-                "metadata: with kustomize.toolkit.fluxcd.io/{mark}: {value}, the clusters may run another spec; remove it"
-            ));
+                "with kustomize.toolkit.fluxcd.io/{mark}: {value}, the clusters may run another spec"
+            )
+            .remedy("remove it")
+            .at("metadata"));
         }
     }
     for (field, name) in [
         ("targetNamespace", namespace),
         ("storageNamespace", &release.storage_namespace),
     ] {
-        names::is_dns1123_label(name).map_err(|it| format!("spec.{field}: {name:?}: {it}"))?;
+        names::is_dns1123_label(name).map_err(|it| format!("{name:?}: {it}").at(format!("spec.{field}")))?;
     }
     let account = release
         .service_account
@@ -128,11 +130,11 @@ fn check(definition: &Value, release: &Release, namespace: &str) -> Result<(), S
         ("spec.releaseName", &release.name),
         ("metadata.name", &release.definition[1]),
     ]) {
-        names::is_dns1123_subdomain(name).map_err(|it| format!("{field}: {name:?}: {it}"))?;
+        names::is_dns1123_subdomain(name).map_err(|it| format!("{name:?}: {it}").at(field))?;
         if name.len() > 63 {
-            return Err(format!(
-                "{field}: {name:?}: it becomes a label, and so must have at most 63 characters"
-            ));
+            return Err(
+                format!("{name:?}: it becomes a label, and so must have at most 63 characters").at(field),
+            );
         }
     }
     Ok(())

@@ -12,14 +12,13 @@ use super::fields;
 use super::inventory::is_tenants;
 use crate::request::{Artifact, Copied, Origin, Output, Repository, clean, normalize};
 use crate::scope::{Scope, Stop};
-use crate::{Built, Id, Object, Request};
+use crate::{Built, Describe as _, Finding, Id, Object, Request};
 
 const GIT: &str = "GitRepository";
 const OCI: &str = "OCIRepository";
 /// The limit on the includes and copies of one artifact, at all depths.
 const MAX_PARTS: usize = 64;
-const UNVERIFIED: &str =
-    "spec.verify: only the root's own commit can be verified, and only with its --verify-secret";
+const UNVERIFIED: &str = "only the root's own commit can be verified, and only with its --verify-secret";
 
 fn is_system(id: &Id) -> bool {
     id.namespace == FLUX_SYSTEM && id.name == FLUX_SYSTEM
@@ -61,25 +60,17 @@ pub(super) fn source(
         }
         found => found?,
     };
-    match &fields::check(&object)[..] {
-        [] => Ok(object),
-        problems => Err(format!(
-            "{} {}: {}",
-            meta::kind(&object),
-            Id::of(&object),
-            problems.join("; ")
-        )
-        .into()),
-    }
+    fields::check(&object).finish().of(&object)?;
+    Ok(object)
 }
 
 /// Checks any delivered object, because `flux-system` may be defined after the Kustomizations that use it.
-pub(super) fn check_system_source(object: &Value, scope: &Scope<'_>) -> Result<(), String> {
+pub(super) fn check_system_source(object: &Value, scope: &Scope<'_>) -> Result<(), Finding> {
     let verifies = [GIT, OCI].contains(&meta::kind(object))
         && is_system(&Id::of(object))
         && !object["spec"]["verify"].is_null();
     if verifies && !Source::view(scope.root).spec().verify().is_present() {
-        Err(UNVERIFIED.to_owned())
+        Err(UNVERIFIED.at("spec.verify"))
     } else {
         Ok(())
     }
@@ -139,9 +130,11 @@ fn remote(object: &Value, reference: String, scope: &Scope<'_>) -> Result<Reposi
     let (spec, mut secrets) = (&object["spec"], Vec::new());
     if !["", "generic", "github"].contains(&text(&spec["provider"])) {
         return Err(format!(
-            "spec.provider: {}: the hub does not have the cluster's cloud identity; use secretRef",
+            "{}: the hub does not have the cluster's cloud identity",
             spec["provider"]
         )
+        .remedy("use secretRef")
+        .at("spec.provider")
         .into());
     }
     for field in ["secretRef", "certSecretRef"] {
@@ -149,7 +142,7 @@ fn remote(object: &Value, reference: String, scope: &Scope<'_>) -> Result<Reposi
             secrets.push(
                 scope
                     .credentials(&Id::new(meta::namespace(object), name))
-                    .map_err(|it| it.at(&format!("spec.{field}")))?,
+                    .at(format!("spec.{field}"))?,
             );
         }
     }
@@ -194,10 +187,12 @@ fn origin(object: &Value, holder: &Value, scope: &Scope<'_>) -> Result<Origin, S
         Ok(Origin::Root)
     } else if is_first || is_system(&Id::of(holder)) && meta::kind(holder) == super::KUSTOMIZATION {
         Err(format!(
-            "spec.ref: it is {:?}, but the root follows {:?}; change it or the root's --ref",
+            "it is {:?}, but the root follows {:?}",
             reference.trim(),
             scope.reference
         )
+        .remedy("change it or the root's --ref")
+        .at("spec.ref")
         .into())
     } else {
         Ok(Origin::RootAt(reference.to_owned()))
@@ -223,15 +218,13 @@ impl Resolver<'_> {
         let result = match meta::kind(&object) {
             GIT | OCI => self.repository(&object, holder),
             "ArtifactGenerator" => self.generated(&object, &reference["name"]),
-            _ => Err("it is not supported as a source of files".to_owned().into()),
+            _ => Err("it is not supported as a source of files".into()),
         };
-        result.map_err(|it| {
-            if self.parts > MAX_PARTS {
-                it
-            } else {
-                it.at(&format!("{} {}", meta::kind(&object), Id::of(&object)))
-            }
-        })
+        if self.parts > MAX_PARTS {
+            result
+        } else {
+            result.of(&object)
+        }
     }
 
     fn repository(&mut self, object: &Value, holder: &Value) -> Result<Artifact, Stop> {
@@ -239,7 +232,7 @@ impl Resolver<'_> {
         let is_verified =
             matches!(origin, Origin::Root) && Source::view(self.scope.root).spec().verify().is_present();
         if !spec["verify"].is_null() && !is_verified {
-            return Err(UNVERIFIED.to_owned().into());
+            return Err(UNVERIFIED.at("spec.verify").into());
         }
         let is_unfiltered = spec["layerSelector"]["operation"] == "copy" || spec["include"][0].is_object();
         let artifact = Artifact {
@@ -291,7 +284,7 @@ impl Resolver<'_> {
             .flat_map(|it| items(&it["copy"]))
         {
             let invalid = |field: &str, problem: &str| {
-                format!("spec.artifacts[{name}].copy.{field}: {}: {problem}", copy[field])
+                format!("{}: {problem}", copy[field]).at(format!("spec.artifacts[{name}].copy.{field}"))
             };
             let from = items(&spec["sources"]).find_map(|it| {
                 Some((
@@ -347,7 +340,11 @@ mod tests {
     struct Echo;
 
     impl Inputs for Echo {
-        fn built(&self, _: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, String>> {
+        fn built(
+            &self,
+            _: Fingerprint,
+            request: &Arc<Request>,
+        ) -> Option<Result<Arc<Built>, crate::Findings>> {
             Some(Ok(Built {
                 warnings: vec![format!("<{:?}> {:?}", request.artifact.origin, request.output)],
                 has_remote_base: true,
@@ -429,7 +426,7 @@ mod tests {
                 &flags,
                 &Scope::new(&root, followed, &Echo, &delivered),
             );
-            let found = built.map_or_else(|it| format!("{it:?}"), |it| it.0.warnings.concat());
+            let found = built.map_or_else(|it| it.findings().to_string(), |it| it.0.warnings.concat());
             assert!(found.contains(expected), "{name} {spec}: {found}");
         }
     }

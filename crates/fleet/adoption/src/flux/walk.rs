@@ -17,9 +17,12 @@ use super::manifests::{self, Manifests, is_kept};
 use super::order::{Order, Releases};
 use super::permissions::account;
 use super::{KUSTOMIZATION, fields, group, installation, is_definition, kustomization, release};
-use crate::application::{MAX_DEPTH, about};
+use crate::application::MAX_DEPTH;
 use crate::scope::{Memo, Scope, Stop};
-use crate::{Application, Built, Content, Fingerprint, Id, Inputs, Interner, Object, Part, Tree};
+use crate::{
+    Application, Built, Content, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner, Object,
+    Part, Tree,
+};
 
 /// The limit on one directory.
 const MAX_DEFINITIONS: usize = 20_000;
@@ -30,7 +33,7 @@ pub struct Translator {
     manifests: Memo<Arc<Manifests>>,
     releases: Memo<Arc<Part>>,
     /// The results of [`fields::check`].
-    checked: BTreeMap<Fingerprint, Vec<String>>,
+    checked: BTreeMap<Fingerprint, Findings>,
     interner: Interner,
 }
 
@@ -94,7 +97,7 @@ fn health_checks(definition: &Value, part: &Part) -> Vec<Value> {
 }
 
 /// Returns the Kustomization that applies a root's directory. Only `flux bootstrap` commits it.
-fn first(built: &Built, directory: &str) -> Result<Found, String> {
+fn first(built: &Built, directory: &str) -> Result<Found, Finding> {
     let all = || {
         built
             .objects
@@ -116,8 +119,7 @@ fn first(built: &Built, directory: &str) -> Result<Found, String> {
         |it| Value::clone(it.1),
     );
     for instance in built.objects.iter().filter(|_| found.is_none()) {
-        definition = installation::patch_kustomization(definition, instance)
-            .map_err(|it| format!("{}: {it}", Feed::from_object(instance)))?;
+        definition = installation::patch_kustomization(definition, instance).of(instance)?;
     }
     // Its path may have its own variables. The result is checked when it has been built.
     machinery::patch::merge_patch(&mut definition, &json!({"spec": {"path": directory}}));
@@ -142,11 +144,11 @@ impl Translator {
         reference: &str,
         directory: &str,
         inputs: &dyn Inputs,
-    ) -> Result<Tree, String> {
+    ) -> Result<Tree, Findings> {
         let built = kustomization::bootstrap(directory, &Scope::new(root, reference, inputs, &|_, _| None))
-            .map_err(Stop::message)?;
+            .map_err(Stop::findings)?;
         if !built.objects.iter().any(|it| is_definition(it)) {
-            return Err("it has no Kustomization or HelmRelease of Flux".to_owned());
+            return Err("it has no Kustomization or HelmRelease of Flux".into());
         }
         let spec = Source::view(root).spec();
         let mut flags = serde_json::from_value(spec.flux().json().clone()).unwrap_or_default();
@@ -181,7 +183,7 @@ impl Translator {
         (self.checked, self.interner) = Default::default();
     }
 
-    fn check(&mut self, definition: &Object) -> Vec<String> {
+    fn check(&mut self, definition: &Object) -> Findings {
         self.checked
             .entry(definition.fingerprint)
             .or_insert_with(|| fields::check(definition))
@@ -207,7 +209,7 @@ impl Walk<'_> {
         account(&self.tree[application].definition, &self.flags)
     }
 
-    fn check_creator(&self, parent: Option<&str>, definition: &Value) -> Result<(), String> {
+    fn check_creator(&self, parent: Option<&str>, definition: &Value) -> Result<(), Finding> {
         self.inventory
             .permissions
             .check(parent.and_then(|it| self.account_of(it)).as_ref(), definition)
@@ -252,7 +254,7 @@ impl Walk<'_> {
         stopped: Option<(&str, Option<Arc<Manifests>>)>,
     ) -> Result<Arc<Manifests>, Stop> {
         self.check_creator(parent.as_deref(), definition)
-            .map_err(Stop::Missing)?;
+            .map_err(|it| Stop::Missing(it.into()))?;
         let is_tenant = |it: Option<Id>| it.is_some_and(|it| self.inventory.permissions.is_tenant(&it));
         let root_keys = if is_tenant(parent.as_deref().and_then(|it| self.account_of(it))) {
             RootKeys::Nothing
@@ -295,16 +297,16 @@ impl Walk<'_> {
             Ok(()) if self.tree[name].definition["spec"] == definition["spec"] => return,
             Ok(()) => (
                 name,
-                format!("it is defined differently in {}", self.tree[name].position),
+                format!("it is defined differently in {}", self.tree[name].position).into(),
             ),
         };
-        self.hold(held, about(&position, &definition, &problem));
+        self.hold(held, problem.of(&definition).in_file(&position));
     }
 
-    fn hold(&mut self, name: &str, problem: String) {
+    fn hold(&mut self, name: &str, problem: Finding) {
         self.tree
             .entry(name.to_owned())
-            .and_modify(|it| it.holds.push(problem));
+            .and_modify(|it| it.holds.add(problem));
     }
 
     fn add(&mut self, found: Found, built: Result<Arc<Manifests>, Stop>) {
@@ -318,14 +320,14 @@ impl Walk<'_> {
         );
         let is_pending = matches!(built, Err(Stop::Pending));
         let built = built
-            .map_err(Stop::message)
-            .and_then(|it| self.check_children(&application, &it.part).map(|()| it));
-        problems.extend(built.as_ref().err().cloned());
-        problems.iter().for_each(|it| application.hold(it));
+            .map_err(Stop::findings)
+            .and_then(|it| Ok(self.check_children(&application, &it.part).map(|()| it)?));
+        let built = problems.record(built);
+        application.hold(problems);
         let creator = account(&found.definition, &self.flags);
-        if let Ok(manifests) = &built {
+        if let Some(manifests) = &built {
             application.is_read = application.holds.is_empty() && !manifests.is_incomplete;
-            application.holds.extend_from_slice(&manifests.holds);
+            application.holds.add(manifests.holds.clone());
             application.health_checks = health_checks(&found.definition, &manifests.part);
             application.content.parts.push(Arc::clone(&manifests.part));
             application.content.terms.service_account = creator.as_ref().map(Id::to_string);
@@ -333,7 +335,7 @@ impl Walk<'_> {
                 self.inventory = Inventory::default();
             }
         }
-        let (current, mut applied) = (built.ok(), None);
+        let (current, mut applied) = (built, None);
         // Flux's flags come from the root's own directory, so nothing goes on without that.
         if found.parent.is_some() && application.is_read && application.suspended_by.is_none() {
             application.defines = current.as_ref().map(|it| it.defines());
@@ -359,7 +361,7 @@ impl Walk<'_> {
         self.tree.insert(name, application);
     }
 
-    fn check_children(&self, application: &Application, part: &Part) -> Result<(), String> {
+    fn check_children(&self, application: &Application, part: &Part) -> Result<(), Finding> {
         let path = text(&application.definition["spec"]["path"]);
         let mut itself = part
             .definitions
@@ -368,15 +370,15 @@ impl Walk<'_> {
         if let Some((moved, _)) = itself.find(|it| application.ancestors.is_empty() && !has_path(&it.0, path))
         {
             Err(format!(
-                "spec.path: {}: it must be the root's directory {path:?}; change the root's path too",
+                "{}: it must be the root's directory {path:?}",
                 moved["spec"]["path"]
-            ))
+            )
+            .remedy("change the root's path too")
+            .at("spec.path"))
         } else if application.ancestors.len() >= MAX_DEPTH {
-            Err(format!("Kustomizations are nested more than {MAX_DEPTH} deep"))
+            Err(format!("Kustomizations are nested more than {MAX_DEPTH} deep").into())
         } else if self.count + part.definitions.len() > MAX_DEFINITIONS {
-            Err(format!(
-                "the root's directory has more than {MAX_DEFINITIONS} definitions"
-            ))
+            Err(format!("the root's directory has more than {MAX_DEFINITIONS} definitions").into())
         } else {
             Ok(())
         }
@@ -416,7 +418,7 @@ impl Walk<'_> {
                 .chain(stays.then(|| name.to_owned()))
                 .collect(),
             content,
-            holds: Vec::from_iter(
+            holds: Findings::from_iter(
                 parent
                     .filter(|it| !it.is_read && !is_applied)
                     .map(|it| format!("Kustomization {}, which defines it, is held", it.id())),
@@ -441,7 +443,7 @@ impl Walk<'_> {
         }
         for (name, (definition, position)) in all {
             if let Err(problem) = self.check_creator(Some(&name), &definition) {
-                self.hold(&name, about(&position, &definition, &problem));
+                self.hold(&name, problem.of(&definition).in_file(&position));
                 continue;
             }
             let (translated, problems) = self.release(&name, &definition);
@@ -456,7 +458,7 @@ impl Walk<'_> {
                 } else {
                     &mut it.holds
                 };
-                holds.extend(problems.iter().map(|it| about(&position, &definition, it)));
+                holds.add(problems.of(&definition).in_file(&position));
                 it.content.parts.extend(translated);
             });
         }
@@ -464,13 +466,13 @@ impl Walk<'_> {
     }
 
     /// Returns what a definition delivers, and its problems. Without a part, they hold the whole application.
-    fn release(&mut self, application: &str, definition: &Object) -> (Option<Arc<Part>>, Vec<String>) {
+    fn release(&mut self, application: &str, definition: &Object) -> (Option<Arc<Part>>, Findings) {
         if installation::installs_flux(definition, &|kind, id| self.inventory.find(kind, id)) {
             let part = Part {
                 warnings: vec![installation::warning(definition)],
                 ..Part::default()
             };
-            return (Some(part.into()), Vec::new());
+            return (Some(part.into()), Findings::default());
         }
         let (is_kept, mut problems) = (
             is_kept(&self.tree[application].definition, definition),
@@ -488,21 +490,23 @@ impl Walk<'_> {
         };
         match translated {
             Some(Ok(part)) if problems.is_empty() => return (Some(part), problems),
-            Some(Err(Stop::Pending)) => return (None, [problems, vec![Stop::Pending.message()]].concat()),
-            Some(Err(stop)) => problems.push(stop.message()),
+            Some(Err(Stop::Pending)) => {
+                return (None, [problems, Stop::Pending.findings()].into_iter().collect());
+            }
+            Some(Err(stop)) => problems.add(stop.findings()),
             Some(Ok(_)) | None => {}
         }
-        match release::stopped(definition, is_kept, &self.flags, self.root, !problems.is_empty()) {
-            Ok(part) => (Some(part.finish(&mut self.translator.interner)), problems),
-            Err(problem) => {
-                problems.extend((!problems.contains(&problem)).then_some(problem));
-                (None, problems)
-            }
-        }
+        let stopped = release::stopped(definition, is_kept, &self.flags, self.root, !problems.is_empty());
+        (
+            problems
+                .record(stopped)
+                .map(|it| it.finish(&mut self.translator.interner)),
+            problems,
+        )
     }
 
     /// Flags from below the root's directory would be lost whenever their application fails to build.
-    fn check_flags(&self) -> Result<(), String> {
+    fn check_flags(&self) -> Result<(), Finding> {
         for (name, part) in self
             .tree
             .iter()
@@ -524,11 +528,8 @@ impl Walk<'_> {
                 let mut flags = self.flags.clone();
                 installation::add_flags(&mut flags, object);
                 if flags != self.flags {
-                    return Err(format!(
-                        "{} confines Flux's tenants; set the root's spec.flux to {}",
-                        Feed::from_object(object),
-                        json!(flags)
-                    ));
+                    return Err(format!("{} confines Flux's tenants", Feed::from_object(object))
+                        .remedy(format!("set the root's spec.flux to {}", json!(flags))));
                 }
             }
         }
@@ -545,7 +546,7 @@ impl Walk<'_> {
         for (application, requirements) in self.tree.values_mut().zip(all) {
             match requirements {
                 Ok(it) => application.content.terms.requires = it,
-                Err(it) => application.hold(&it),
+                Err(it) => application.hold(it),
             }
             application.content.finish();
         }

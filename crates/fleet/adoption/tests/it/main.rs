@@ -75,7 +75,7 @@ fn what_is_unknown_invalid_or_unsupported_holds() {
     ] {
         let mut object = json!({"apiVersion": "kustomize.toolkit.fluxcd.io/v1", "kind": "Kustomization", "spec": {"sourceRef": {"kind": "GitRepository", "name": "a"}}});
         machinery::patch::merge_patch(&mut object, &codec::yaml::parse_one(patch).unwrap());
-        let found = check(&object).concat();
+        let found = check(&object).to_string();
         assert!(
             found.starts_with(expected) && found.is_empty() == expected.is_empty(),
             "{patch}: {found}"

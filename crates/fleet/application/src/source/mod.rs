@@ -42,7 +42,7 @@ pub use self::clusters::{list_clusters, selected_clusters};
 pub use self::directory::{Directory, Members, is_transient};
 pub use self::feeds::Difference;
 pub use self::locks::ObjectLocks;
-pub use self::operation::{Operation, change, of_same_team, of_subscription};
+pub use self::operation::{Operation, await_report, change, has_reported, of_same_team, of_subscription};
 
 /// Why the application of a Source cannot be written.
 #[derive(Debug, thiserror::Error)]

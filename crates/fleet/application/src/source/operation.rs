@@ -1,5 +1,7 @@
 //! Reads and changes Sources themselves.
 
+use std::time::Duration;
+
 use std::sync::Arc;
 
 use fleet_api::feed::Feed;
@@ -17,6 +19,8 @@ use super::roots;
 use crate::subscription::ClusterSelector;
 use crate::write::{WriteResult, send_patch, send_post};
 use crate::{DryRunMode, Error};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 pub enum Operation {
@@ -206,4 +210,34 @@ fn set_patch(live: &Value, spec: &Value) -> Value {
         patch["spec"]["remotes"] = old.iter().chain(added).copied().collect();
     }
     patch
+}
+
+/// Returns whether the controllers have acted on a Source's spec, and on its last request.
+pub fn has_reported(source: &Value) -> bool {
+    let status = Source::view(source).status();
+    status.observed_generation() == Some(meta::generation(source))
+        && status.last_handled_fetch() == meta::annotation(source, FETCH)
+}
+
+/// Returns a Source once it [`has_reported`].
+///
+/// # Errors
+/// If that takes longer than `wait`.
+pub async fn await_report(hub: &Hub, mut source: Value, wait: Duration) -> Result<Value, Error> {
+    let (title, started) = (
+        format!("Source {}", meta::namespaced_name(&source)),
+        tokio::time::Instant::now(),
+    );
+    while !has_reported(&source) {
+        if started.elapsed() > wait {
+            return Err(Error::Unreported { title, limit: wait });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        source = hub
+            .client
+            .get(&SOURCES, Some(meta::namespace(&source)), meta::name(&source))
+            .await
+            .map_err(Error::hub(format!("cannot get {title}")))?;
+    }
+    Ok(source)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::feed::Feed;
@@ -17,6 +18,8 @@ use crate::Error;
 
 /// The annotation of a root with the commit that is being handed back.
 pub const HANDING_BACK: &str = "apps.tombolo.io/handing-back";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 async fn list(
     hub: &Hub,
@@ -38,7 +41,29 @@ pub async fn applications(hub: &Hub, root: &Value) -> Result<Vec<Arc<Value>>, Er
     Ok(all)
 }
 
-/// Lists each of those with its Subscription, or with null.
+/// Waits until a root has only applications that are done, and returns them.
+pub async fn await_all(
+    hub: &Hub,
+    root: &Value,
+    wait: Duration,
+    is_done: impl Fn(&Value) -> bool,
+) -> Result<Vec<Arc<Value>>, Error> {
+    let started = tokio::time::Instant::now();
+    loop {
+        let all = applications(hub, root).await?;
+        match all
+            .iter()
+            .find(|it| !is_done(it))
+            .map(|it| meta::namespaced_name(it))
+        {
+            None => return Ok(all),
+            Some(name) if started.elapsed() > wait => return Err(Error::Unfinished { name, limit: wait }),
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Lists each of a root's applications with its Subscription, or with null.
 pub async fn deliveries(hub: &Hub, root: &Value) -> Result<Vec<(Arc<Value>, Arc<Value>)>, Error> {
     let (sources, all) = (
         applications(hub, root).await?,

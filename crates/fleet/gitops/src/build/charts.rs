@@ -12,6 +12,7 @@ mod untrusted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use adoption::{Describe as _, Finding};
 use application::source::Directory;
 use distribution::cluster_path::ClusterPath;
 use distribution::overrides::{scoped, values_files};
@@ -30,7 +31,7 @@ use super::files::Files;
 use super::inputs::{Inputs, SETTINGS_FILE, UNREAD_SETTINGS, matches, settings_files};
 use super::pack::{CHART_FILE, Chart, DEFAULT_VALUES};
 use super::per_cluster::Collector;
-use super::{Problems, Reader, is_manifest};
+use super::{Findings, Reader, is_manifest};
 
 /// An object, and the file or the kustomization's directory that it was read from.
 pub(crate) type Located = (Value, PathBuf);
@@ -45,11 +46,6 @@ fn feeds<'a>(objects: impl Iterator<Item = &'a Value>, default_namespace: &str) 
         default_namespace.clone_into(&mut feed.namespace);
     }
     feeds
-}
-
-fn in_object(object: &Value, problem: &str) -> Problems {
-    let feed = Feed::from_object(object);
-    Problems::of_object(feed.clone(), format!("{feed}: {problem}"))
 }
 
 /// Returns whether a template in a values file's path has matched a directory that Helm reads.
@@ -71,7 +67,7 @@ pub(crate) async fn finish(
     reader: &Reader<'_>,
     path: &ClusterPath,
     build: Directory,
-) -> Result<Directory, Problems> {
+) -> Result<Directory, Findings> {
     let build = if build.archives.is_empty() {
         build
     } else if reader.settings.charts_as_objects {
@@ -92,7 +88,7 @@ pub(crate) async fn finish(
 }
 
 /// Makes a HelmChart from a chart repository refer to its downloaded archive.
-fn download(reader: &Reader<'_>, chart: &mut Value, archives: &mut Archives) -> Result<(), String> {
+fn download(reader: &Reader<'_>, chart: &mut Value, archives: &mut Archives) -> Result<(), Finding> {
     let source = Source::from_object(chart).map_err(|it| it.to_string())?;
     if HelmChart::view(chart)
         .spec()
@@ -101,7 +97,10 @@ fn download(reader: &Reader<'_>, chart: &mut Value, archives: &mut Archives) -> 
         .is_present()
         || source.credentials.login.is_some()
     {
-        return Err("spec.chartPullSecret and a login in spec.repo are not supported with chartMode: objects; commit the chart".to_owned());
+        return Err(
+            "spec.chartPullSecret and a login in spec.repo are not supported with chartMode: objects"
+                .remedy("commit the chart"),
+        );
     }
     let archive = reader
         .context
@@ -129,23 +128,21 @@ impl<'a> Charts<'a> {
         reader: &'a Reader<'a>,
         inputs: &'a mut Inputs,
         objects: &mut Vec<Located>,
-    ) -> Result<Self, Problems> {
+    ) -> Result<Self, Findings> {
         let mut charts = Self {
             reader,
             inputs,
             local: BTreeMap::new(),
             values_files: BTreeSet::new(),
         };
-        let mut problems = Problems::default();
+        let mut problems = Findings::default();
         for (index, located) in objects.iter().enumerate().filter(|it| is_local_chart(&it.1.0)) {
             let path = HelmChart::view(&located.0).spec().options().chart();
             let directory = charts
                 .base(&located.1, path)
                 .and_then(|it| reader.repo.resolve(&it.join(path)));
-            let problem = |problem| {
-                format!("without spec.repo, spec.chart is a directory relative to its file: {problem}")
-            };
-            let directory = problems.record(directory.map_err(|it| in_object(&located.0, &problem(it))));
+            let note = "without spec.repo, spec.chart is a directory relative to its file";
+            let directory = problems.record(directory.within(note).of(&located.0));
             charts.local.extend(directory.map(|it| (index, it)));
         }
         if let Some(directory) = charts
@@ -166,9 +163,7 @@ impl<'a> Charts<'a> {
             if is_override(&objects[index].0)
                 && !Override::view(&objects[index].0).spec().values_files().is_empty()
             {
-                let contents = charts
-                    .read_values(objects, index)
-                    .map_err(|it| in_object(&objects[index].0, &it));
+                let contents = charts.read_values(objects, index).of(&objects[index].0);
                 objects[index].0["spec"]["valuesFileContents"] = json!(problems.record(contents));
             }
         }
@@ -181,7 +176,7 @@ impl<'a> Charts<'a> {
 
     /// Returns the directory of the file in which `text` was written. Of a kustomization's output that is not known, so
     /// its files are searched.
-    fn base(&self, origin: &Path, text: &str) -> Result<PathBuf, String> {
+    fn base(&self, origin: &Path, text: &str) -> Result<PathBuf, Finding> {
         if !self.reader.repo.is_dir(origin) {
             return Ok(origin.parent().unwrap_or(origin).to_owned());
         }
@@ -210,12 +205,16 @@ impl<'a> Charts<'a> {
         );
         let first = bases.first().filter(|_| meanings.len() == 1).cloned();
         first.ok_or_else(|| {
-            format!("{text:?} is written in several directories, where it means different paths")
+            format!("{text:?} is written in several directories, where it means different paths").into()
         })
     }
 
     /// Returns the text of each file that an Override's `valuesFiles` can name.
-    fn read_values(&mut self, objects: &[Located], index: usize) -> Result<BTreeMap<String, String>, String> {
+    fn read_values(
+        &mut self,
+        objects: &[Located],
+        index: usize,
+    ) -> Result<BTreeMap<String, String>, Finding> {
         let (object, origin) = &objects[index];
         let feeds = feeds(objects.iter().map(|it| &it.0), self.default_namespace());
         let target = scoped::check(object, &feeds)?;
@@ -229,14 +228,13 @@ impl<'a> Charts<'a> {
             let mut found = matches(repo, &base, path)?;
             found.retain(|it| repo.is_file(&base.join(it)) && !is_chart_content(repo, &base, path, it));
             if found.is_empty() {
-                return Err(format!(
-                    "spec.valuesFiles: {}: not found in the repository",
-                    base.join(written).display()
-                ));
+                return Err("not found in the repository"
+                    .in_file(base.join(written).display())
+                    .at("spec.valuesFiles"));
             }
             for name in found {
                 let file = repo.resolve(&base.join(&name))?;
-                let failed = |problem: String| format!("{}: {problem}", file.display());
+                let failed = |problem: String| problem.in_file(file.display());
                 let text = application::decode_text(&repo.read(&file)?).map_err(failed)?;
                 values_files::parse(&text).map_err(failed)?;
                 contents.insert(name, text.to_string());
@@ -248,12 +246,12 @@ impl<'a> Charts<'a> {
     }
 
     /// Packs the charts, and makes their HelmCharts refer to the archives.
-    pub(crate) async fn pack(self, objects: &mut [Located]) -> Result<Archives, Problems> {
+    pub(crate) async fn pack(self, objects: &mut [Located]) -> Result<Archives, Findings> {
         let (mut archives, reader) = (Archives::new(), self.reader);
-        let mut problems = Problems::default();
+        let mut problems = Findings::default();
         for (object, _) in objects.iter_mut().filter(|_| reader.settings.charts_as_objects) {
             if Feed::from_object(object).is_chart() && !is_local_chart(object) {
-                problems.record(download(reader, object, &mut archives).map_err(|it| in_object(object, &it)));
+                problems.record(download(reader, object, &mut archives).of(object));
             }
         }
         for (index, directory) in self.local {
@@ -284,12 +282,13 @@ impl<'a> Charts<'a> {
                 continue;
             };
             let problem = match options.version() {
-                Some(version) if version != packed.version => {
-                    format!("spec.version is {version:?}, but its directory has {:?}; remove the field", packed.version)
-                }
-                _ if options.chart_pull_secret().is_present() => {
-                    "spec.chartPullSecret needs spec.repo; commit a dependency that needs credentials to charts/".to_owned()
-                }
+                Some(version) if version != packed.version => format!(
+                    "spec.version is {version:?}, but its directory has {:?}",
+                    packed.version
+                )
+                .remedy("remove the field"),
+                _ if options.chart_pull_secret().is_present() => "spec.chartPullSecret needs spec.repo"
+                    .remedy("commit a dependency that needs credentials to charts/"),
                 Some(_) | None => {
                     packed.write_to(&mut object["spec"]);
                     self.inputs.files.extend(packed.files);
@@ -298,7 +297,7 @@ impl<'a> Charts<'a> {
                     continue;
                 }
             };
-            problems.add(in_object(object, &problem));
+            problems.add(problem.of(object));
         }
         let unused = self
             .inputs

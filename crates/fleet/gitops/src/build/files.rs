@@ -8,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use adoption::request::Artifact;
+use adoption::{Describe as _, Finding};
 use clock::MutexExt as _;
 
 use super::filter::{Filter, patterns};
@@ -39,7 +40,7 @@ struct Log {
     all: BTreeSet<Access>,
     mounts: BTreeMap<PathBuf, Mount>,
     /// Why an allowed submodule could not be fetched. Its files must not count as absent.
-    unreachable: Option<String>,
+    unreachable: Option<Finding>,
     is_volatile: bool,
 }
 
@@ -141,12 +142,12 @@ impl Files {
     }
 
     /// Like [`Self::resolve`], but also fails for a directory that the filter leaves out with all its files.
-    pub(super) fn existing(&self, path: &Path) -> Result<PathBuf, String> {
+    pub(super) fn existing(&self, path: &Path) -> Result<PathBuf, Finding> {
         let path = self.resolve(path)?;
         if self.filter.as_ref().is_some_and(|it| it.excludes(&path, true))
             && self.walk(&path, |_| true)?.is_empty()
         {
-            return Err(format!("{}: {HIDDEN}", path.display()));
+            return Err(HIDDEN.in_file(path.display()));
         }
         Ok(path)
     }
@@ -197,7 +198,7 @@ impl Files {
 
     /// Resolves symbolic links in a path, which must stay inside the repository. The error does not reveal what exists
     /// outside.
-    pub(crate) fn resolve(&self, path: &Path) -> Result<PathBuf, String> {
+    pub(crate) fn resolve(&self, path: &Path) -> Result<PathBuf, Finding> {
         let resolved = match (&self.tree, path.strip_prefix(&self.root)) {
             (Some(_), Ok(rest)) => self.follow(self.root.clone(), rest, &mut 0),
             (Some(_), Err(_)) => Err(None),
@@ -212,12 +213,9 @@ impl Files {
                     .ok_or(None)
             }),
         };
-        resolved.map_err(|cause| {
-            format!(
-                "{}: {}",
-                path.display(),
-                cause.as_deref().unwrap_or("not found in the repository")
-            )
+        resolved.map_err(|it| {
+            it.unwrap_or("not found in the repository".into())
+                .in_file(path.display())
         })
     }
 
@@ -227,7 +225,7 @@ impl Files {
         mut resolved: PathBuf,
         rest: &Path,
         links: &mut usize,
-    ) -> Result<PathBuf, Option<String>> {
+    ) -> Result<PathBuf, Option<Finding>> {
         for component in rest.components() {
             match component {
                 Component::CurDir => continue,
@@ -236,7 +234,7 @@ impl Files {
                 Component::RootDir | Component::Prefix(_) => return Err(None),
             }
             if self.hides(&resolved) {
-                return Err(Some(HIDDEN.to_owned()));
+                return Err(Some(HIDDEN.into()));
             } else if self.tree.is_none() && resolved.starts_with(&self.root) && resolved.exists() {
                 continue;
             }
@@ -254,7 +252,7 @@ impl Files {
         Ok(resolved)
     }
 
-    fn mount(&self, parent: &Mount, path: &Path, commit: &str) -> Result<(), String> {
+    fn mount(&self, parent: &Mount, path: &Path, commit: &str) -> Result<(), Finding> {
         let listed = self.access(
             &parent.root.join(".gitmodules"),
             Extent::Content,
@@ -263,11 +261,11 @@ impl Files {
         let listed = submodules(&listed.and_then(Result::ok).unwrap_or_default())
             .into_iter()
             .find(|it| it.0 == path);
-        let failed = |problem: String| format!("submodule {}: {problem}", path.display());
+        let failed = |it: Finding| it.within(format!("submodule {}", path.display()));
         let url = submodule_url(
             &parent.url,
             &listed
-                .ok_or_else(|| failed("it has no URL in .gitmodules".to_owned()))?
+                .ok_or_else(|| failed("it has no URL in .gitmodules".into()))?
                 .1,
         );
         let remotes = self.filter.as_ref().and_then(|it| it.submodules.as_ref());
@@ -285,15 +283,15 @@ impl Files {
     }
 
     /// Refuses a path of a Source's working copy that is in a submodule which its commit would not have in the same way.
-    fn check_submodules(&self, path: &Path) -> Result<(), String> {
+    fn check_submodules(&self, path: &Path) -> Result<(), Finding> {
         let own = self.remotes.own_url();
         for (module, url) in submodules(&fs::read(self.root.join(".gitmodules")).unwrap_or_default()) {
             if !own.is_empty() && path.starts_with(self.root.join(&module)) {
-                let failed = |problem: String| format!("submodule {}: {problem}", module.display());
+                let failed = |it: Finding| it.within(format!("submodule {}", module.display()));
                 self.remotes.check(&submodule_url(own, &url)).map_err(failed)?;
                 if !self.root.join(&module).join(".git").exists() {
                     return Err(failed(
-                        "it is not checked out; run `git submodule update --init --recursive`".to_owned(),
+                        "it is not checked out".remedy("run `git submodule update --init --recursive`"),
                     ));
                 }
             }
@@ -323,14 +321,14 @@ impl Files {
     }
 
     /// Returns the names in a directory.
-    pub(crate) fn list(&self, directory: &Path) -> Result<BTreeSet<OsString>, String> {
+    pub(crate) fn list(&self, directory: &Path) -> Result<BTreeSet<OsString>, Finding> {
         let path = self.resolve(directory)?;
         let names = self.access(&path, Extent::Content, |mount, path| match mount.tree.get(path) {
             Some(Entry::Directory(names)) => Ok(names.iter().cloned().collect()),
             Some(_) | None => Err(io::Error::from(io::ErrorKind::NotADirectory)),
         });
         let names = names.unwrap_or_else(|| fs::read_dir(&path)?.map(|it| Ok(it?.file_name())).collect());
-        let mut names: BTreeSet<_> = names.map_err(|error| format!("{}: {error}", directory.display()))?;
+        let mut names: BTreeSet<_> = names.map_err(|error| error.to_string().in_file(directory.display()))?;
         names.retain(|it| !self.hides(&path.join(it)));
         Ok(names)
     }
@@ -340,15 +338,15 @@ impl Files {
         &self,
         directory: &Path,
         is_wanted: impl Fn(&Path) -> bool,
-    ) -> Result<Vec<PathBuf>, String> {
+    ) -> Result<Vec<PathBuf>, Finding> {
         let (mut files, mut pending, mut entries) = (Vec::new(), vec![(directory.to_owned(), 0)], 0);
         while let Some((entry, depth)) = pending.pop() {
             entries += 1;
             if depth > MAX_DEPTH || entries > MAX_ENTRIES {
-                return Err(format!(
-                    "{}: links form a cycle, or there are more than {MAX_ENTRIES} files",
-                    entry.display()
-                ));
+                return Err(
+                    format!("links form a cycle, or there are more than {MAX_ENTRIES} files")
+                        .in_file(entry.display()),
+                );
             } else if self.is_dir(&entry) {
                 let children = self
                     .list(&entry)?
@@ -368,7 +366,7 @@ impl Files {
         Ok(files)
     }
 
-    pub(crate) fn read(&self, file: &Path) -> Result<Vec<u8>, String> {
+    pub(crate) fn read(&self, file: &Path) -> Result<Vec<u8>, Finding> {
         let (path, limit) = (self.resolve(file)?, MAX_BYTES as u64 + 1);
         let content = self
             .access(&path, Extent::Content, |mount, path| mount.tree.read(path, limit))
@@ -381,11 +379,10 @@ impl Files {
             });
         match content {
             Ok(content) if content.len() > MAX_BYTES => Err(too_large(file)),
-            Ok(content) if content.starts_with(LFS_POINTER) => Err(format!(
-                "{}: it is a Git LFS pointer; commit the file itself",
-                file.display()
-            )),
-            content => content.map_err(|error| format!("{}: {error}", file.display())),
+            Ok(content) if content.starts_with(LFS_POINTER) => Err("it is a Git LFS pointer"
+                .remedy("commit the file itself")
+                .in_file(file.display())),
+            content => content.map_err(|error| error.to_string().in_file(file.display())),
         }
     }
 
@@ -428,7 +425,7 @@ impl Files {
     }
 
     /// Fails if a submodule that the build has looked into could not be fetched.
-    pub(crate) fn check_complete(&self) -> Result<(), String> {
+    pub(crate) fn check_complete(&self) -> Result<(), Finding> {
         self.log.locked().unreachable.clone().map_or(Ok(()), Err)
     }
 

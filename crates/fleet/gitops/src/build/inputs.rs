@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use adoption::{Describe as _, Finding};
 use distribution::cluster_path::ClusterPath;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
+use super::Findings;
 use super::files::Files;
 use super::is_manifest;
 use super::kustomize::{self, Stage};
 use super::pack::CHART_FILE;
-use super::problems::Problems;
 
 pub(super) const IGNORE_FILE: &str = ".sourceignore";
 /// In a chart that is a Source's directory, the file with its Overrides and Rollout.
@@ -35,7 +36,7 @@ pub(crate) struct Inputs {
     pub(crate) warnings: BTreeSet<String>,
     /// What each kustomization reads.
     pub(crate) stages: BTreeMap<PathBuf, Stage>,
-    pub(crate) problems: Problems,
+    pub(crate) problems: Findings,
 }
 
 /// Returns a directory's [`SETTINGS_FILE`] in all its spellings, such as `.Tombolo.yml`.
@@ -55,12 +56,12 @@ pub(crate) fn settings_files(repo: &Files, directory: &Path) -> impl Iterator<It
 }
 
 /// Reads a file in the format of `.gitignore`, if it exists.
-pub(crate) fn patterns(repo: &Files, directory: &Path, name: &str) -> Result<Option<Gitignore>, String> {
+pub(crate) fn patterns(repo: &Files, directory: &Path, name: &str) -> Result<Option<Gitignore>, Finding> {
     if !repo.has(directory, name) {
         return Ok(None);
     }
     let file = &directory.join(name);
-    let failed = |problem: String| format!("{}: {problem}", file.display());
+    let failed = |problem: String| problem.in_file(file.display());
     let mut patterns = GitignoreBuilder::new(directory);
     for line in application::decode_text(&repo.read(file)?)
         .map_err(failed)?
@@ -78,7 +79,7 @@ pub(crate) fn patterns(repo: &Files, directory: &Path, name: &str) -> Result<Opt
 
 /// Returns the entries that a path can name for any cluster, relative to `base` and as [`ClusterPath::expand`] spells them.
 /// Hidden and uncommitted ones are left out.
-pub(crate) fn matches(repo: &Files, base: &Path, path: &ClusterPath) -> Result<Vec<String>, String> {
+pub(crate) fn matches(repo: &Files, base: &Path, path: &ClusterPath) -> Result<Vec<String>, Finding> {
     let mut found = vec![PathBuf::new()];
     for segment in path.segments() {
         let mut next = Vec::new();
@@ -102,10 +103,8 @@ pub(crate) fn matches(repo: &Files, base: &Path, path: &ClusterPath) -> Result<V
                     .map(|it| parent.join(it)),
             );
             if next.len() > MAX_MATCHES {
-                return Err(format!(
-                    "{}: the template matches more than {MAX_MATCHES} paths",
-                    base.join(parent).display()
-                ));
+                return Err(format!("the template matches more than {MAX_MATCHES} paths")
+                    .in_file(base.join(parent).display()));
             }
         }
         found = next;
@@ -116,7 +115,7 @@ pub(crate) fn matches(repo: &Files, base: &Path, path: &ClusterPath) -> Result<V
 }
 
 /// Returns whether the `.sourceignore` files above an entry exclude it. As in Git, the nearest one decides.
-fn is_excluded(repo: &Files, entry: &Path, files: &mut BTreeSet<PathBuf>) -> Result<bool, String> {
+fn is_excluded(repo: &Files, entry: &Path, files: &mut BTreeSet<PathBuf>) -> Result<bool, Finding> {
     for directory in entry
         .ancestors()
         .skip(1)
@@ -148,7 +147,7 @@ fn foreign_file(file: &Path) -> Option<String> {
 
 impl Inputs {
     /// Hidden entries are left out, and so are the uncommitted files and directories.
-    pub(crate) fn find(repo: &Files, directory: &Path) -> Result<Self, String> {
+    pub(crate) fn find(repo: &Files, directory: &Path) -> Result<Self, Finding> {
         let mut inputs = Self::default();
         inputs.warn_of_argo_source(repo, directory);
         let (mut seen, mut pending) = (BTreeSet::new(), vec![directory.to_owned()]);
@@ -181,7 +180,7 @@ impl Inputs {
         Ok(inputs)
     }
 
-    fn is_chart(&mut self, repo: &Files, directory: &Path) -> Result<bool, String> {
+    fn is_chart(&mut self, repo: &Files, directory: &Path) -> Result<bool, Finding> {
         let file = directory.join(CHART_FILE);
         Ok(repo.is_file(&file) && !is_excluded(repo, &file, &mut self.files)?)
     }
@@ -204,7 +203,7 @@ impl Inputs {
     }
 
     /// Adds an entry, or returns the directory whose entries must be visited instead.
-    fn visit(&mut self, repo: &Files, entry: &Path, is_excluded: bool) -> Result<Option<PathBuf>, Problems> {
+    fn visit(&mut self, repo: &Files, entry: &Path, is_excluded: bool) -> Result<Option<PathBuf>, Findings> {
         let path = repo.resolve(entry)?;
         if !repo.is_dir(&path) {
             if let Some(warning) = foreign_file(entry) {
@@ -222,7 +221,7 @@ impl Inputs {
             self.stages.insert(path.clone(), stage);
             if self.stages.values().map(|it| it.bytes).sum::<usize>() > kustomize::MAX_INPUT_BYTES {
                 self.stages.remove(&path);
-                return Err(format!("{}: {}", path.display(), kustomize::too_large()).into());
+                return Err(kustomize::too_large().in_file(path.display()).into());
             }
             if !is_excluded {
                 self.warn_of_settings(repo, &path);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use adoption::Describe as _;
 use application::manifest::marks::{find_text, refuse_ciphertext};
 use application::source::Directory;
 use fleet_api::annotations::KEEP;
@@ -13,7 +14,7 @@ use machinery::json::entries;
 use machinery::meta;
 use serde_json::Value;
 
-use super::Problems;
+use super::Findings;
 use super::foreign::FLUX_DOMAIN;
 
 const ARGOCD_WAVE: &str = WAVES[0];
@@ -78,7 +79,7 @@ fn variable(text: &str) -> Option<String> {
 }
 
 /// Returns one warning for all objects that a finding applies to.
-fn summarize(mut findings: impl Iterator<Item = String>, advice: &str) -> Option<String> {
+fn summarize(mut findings: impl Iterator<Item = impl std::fmt::Display>, advice: &str) -> Option<String> {
     let first = findings.next()?;
     Some(match findings.count() {
         0 => format!("{first}: {advice}"),
@@ -86,11 +87,13 @@ fn summarize(mut findings: impl Iterator<Item = String>, advice: &str) -> Option
     })
 }
 
-fn title(object: &Value) -> String {
+fn title(object: &Value) -> Feed {
     let prefix = object["metadata"]["generateName"]
         .as_str()
         .filter(|_| meta::name(object).is_empty());
-    format!("{}{}", Feed::from_object(object), prefix.unwrap_or_default())
+    let mut feed = Feed::from_object(object);
+    feed.name.extend(prefix);
+    feed
 }
 
 /// Returns what to do about an object that only another delivery tool acts on.
@@ -116,8 +119,8 @@ fn foreign_advice(api_version: &str, kind: &str) -> Option<&'static str> {
 ///
 /// # Errors
 /// If Helm would install an object that must not be delivered.
-pub(crate) fn check_release(objects: &[Value]) -> Result<Vec<String>, Problems> {
-    let (mut found, mut problems) = (BTreeMap::<_, Vec<_>>::new(), Problems::default());
+pub(crate) fn check_release(objects: &[Value]) -> Result<Vec<String>, Findings> {
+    let (mut found, mut problems) = (BTreeMap::<_, Vec<_>>::new(), Findings::default());
     let advice = format!("use {HELM_HOOK}, or a Source with chartMode: objects");
     for object in objects {
         let mut warn = |text| found.entry(text).or_default().push(title(object));
@@ -129,8 +132,12 @@ pub(crate) fn check_release(objects: &[Value]) -> Result<Vec<String>, Problems> 
         if let Some(hook) = mark(ARGOCD_HOOK).filter(|it| *it != "Sync") {
             let problem = format!("Helm ignores {ARGOCD_HOOK}: {hook}, and installs it with the rest");
             if ["Delete", "Fail", "Skip"].iter().any(|it| hook.contains(it)) {
-                let message = format!("{}: {problem}; add {HELM_HOOK}, or remove it", title(object));
-                problems.add(Problems::of_object(Feed::from_object(object), message));
+                problems.add(
+                    problem
+                        .as_str()
+                        .remedy(format!("add {HELM_HOOK}, or remove it"))
+                        .of_feed(&title(object)),
+                );
             }
             warn(format!("{problem}; {advice}"));
         } else if mark(ARGOCD_WAVE).is_some_and(|it| it != "0") {
@@ -209,15 +216,15 @@ fn is_flux_object(object: &Value) -> bool {
 ///
 /// # Errors
 /// Names every object with a mark that cannot be honored.
-pub(crate) fn translate(mut directory: Directory, has_flux: bool) -> Result<Directory, Problems> {
-    let mut problems = Problems::default();
+pub(crate) fn translate(mut directory: Directory, has_flux: bool) -> Result<Directory, Findings> {
+    let mut problems = Findings::default();
     let (is_for_flux, mut tests) = (
         has_flux || directory.objects.iter().any(is_flux_object),
         Vec::new(),
     );
     for mut object in std::mem::take(&mut directory.objects) {
         let name = title(&object);
-        let failed = |problem| Problems::of_object(Feed::from_object(&object), format!("{name}: {problem}"));
+        let failed = |problem: String| problem.of_feed(&name);
         let hook = if is_skipped_by_flux(&object) {
             Some(Hook::Skip)
         } else {

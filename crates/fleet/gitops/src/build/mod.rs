@@ -7,10 +7,11 @@ mod filter;
 mod foreign;
 pub(crate) mod inputs;
 mod kustomize;
+mod locations;
 mod marks;
 pub(crate) mod pack;
 mod per_cluster;
-mod problems;
+
 mod read_set;
 pub(crate) mod requests;
 mod settings;
@@ -23,6 +24,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+pub use adoption::Findings;
+use adoption::{Describe as _, Finding};
 use application::source::Directory;
 use distribution::cluster_path::ClusterPath;
 use serde_json::Value;
@@ -32,9 +35,9 @@ use self::charts::{Charts, Located};
 use self::files::Files;
 pub(crate) use self::foreign::Definitions;
 use self::inputs::Inputs;
+use self::locations::Locations;
 use self::pack::{Chart, Packed};
-use self::problems::Locations;
-pub use self::problems::Problems;
+
 pub(crate) use self::read_set::ReadSet;
 pub use self::settings::{Context, Settings};
 use self::sops::Decryptor;
@@ -81,7 +84,7 @@ impl Build {
 ///
 /// # Errors
 /// All that is wrong with its files. A build also fails while its remotes are being downloaded.
-pub async fn build(tree: &Arc<Tree>, settings: &Settings, context: &Context) -> Result<Build, Problems> {
+pub async fn build(tree: &Arc<Tree>, settings: &Settings, context: &Context) -> Result<Build, Findings> {
     build_from(
         Files::of_commit(tree, context.remotes.own_url(), &context.remotes),
         settings,
@@ -93,8 +96,9 @@ pub async fn build(tree: &Arc<Tree>, settings: &Settings, context: &Context) -> 
 /// Returns the objects that are written in the files of a directory that does not build.
 pub(crate) fn written_objects(repo: &Files, path: &str) -> Vec<Value> {
     let repo = repo.fork(&crate::remotes::Remotes::default());
-    let directories =
-        ClusterPath::parse(path.trim_matches('/')).and_then(|it| inputs::matches(&repo, &repo.root, &it));
+    let directories = ClusterPath::parse(path.trim_matches('/'))
+        .ok()
+        .and_then(|it| inputs::matches(&repo, &repo.root, &it).ok());
     let found = directories
         .into_iter()
         .flatten()
@@ -131,7 +135,7 @@ pub(crate) async fn with_downloads<F: Future>(context: &Context, build: impl Fn(
     }
 }
 
-async fn build_from(repo: Files, settings: &Settings, context: &Context) -> Result<Build, Problems> {
+async fn build_from(repo: Files, settings: &Settings, context: &Context) -> Result<Build, Findings> {
     let reader = Reader {
         repo,
         settings,
@@ -140,7 +144,7 @@ async fn build_from(repo: Files, settings: &Settings, context: &Context) -> Resu
         packed: tokio::sync::Mutex::default(),
     };
     let (repo, written) = (&reader.repo, settings.path());
-    let path = ClusterPath::parse(written).map_err(|problem| format!("spec.path: {problem}"))?;
+    let path = ClusterPath::parse(written).at("spec.path")?;
     let build = if path.is_template() {
         per_cluster::build(&reader, &path, written).await?
     } else {
@@ -150,7 +154,7 @@ async fn build_from(repo: Files, settings: &Settings, context: &Context) -> Resu
     repo.check_complete()?;
     let directory = Box::pin(charts::finish(&reader, &path, build.directory)).await;
     Ok(Build {
-        directory: directory.map_err(|it| it.locate(&Locations::new(repo, &build.files)))?,
+        directory: directory.map_err(|it| Locations::new(repo, &build.files).locate(it))?,
         read_set: repo.read_set(),
         plaintexts: reader.decryptor.map(Decryptor::finish).unwrap_or_default(),
         repo: reader.repo,
@@ -164,12 +168,12 @@ pub(crate) struct Reader<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) context: &'a Context,
     decryptor: Option<Decryptor<'a>>,
-    packed: tokio::sync::Mutex<BTreeMap<Chart, Result<Packed, String>>>,
+    packed: tokio::sync::Mutex<BTreeMap<Chart, Result<Packed, Findings>>>,
 }
 
 impl Reader<'_> {
     /// Packs a chart once for all directories.
-    pub(crate) async fn pack(&self, chart: Chart) -> Result<Packed, String> {
+    pub(crate) async fn pack(&self, chart: Chart) -> Result<Packed, Findings> {
         let mut packed = self.packed.lock().await;
         if !packed.contains_key(&chart) {
             // A Source from before `remotes` goes on pulling from any chart repository.
@@ -190,19 +194,10 @@ impl Reader<'_> {
     }
 
     /// Reads one directory. Its errors and warnings name files relative to the root.
-    pub(crate) async fn build(&self, path: &Path) -> Result<Build, Problems> {
+    pub(crate) async fn build(&self, path: &Path) -> Result<Build, Findings> {
         let mut built = build_directory(self, path.components().collect())
             .await
-            .map_err(|problems| {
-                let mut all = self
-                    .context
-                    .remotes
-                    .missing_flags()
-                    .map(Problems::from)
-                    .unwrap_or_default();
-                all.add(problems.map(|it| self.relative(it)));
-                all
-            })?;
+            .edit(|it| it.rename(|it| self.relative(it)))?;
         built
             .directory
             .warnings
@@ -212,9 +207,9 @@ impl Reader<'_> {
     }
 
     /// Stops a build that is going to be repeated.
-    fn check_downloaded(&self) -> Result<(), String> {
+    fn check_downloaded(&self) -> Result<(), Finding> {
         if self.context.remotes.attempt.is_pending() {
-            Err("its remotes are being downloaded".to_owned())
+            Err("its remotes are being downloaded".into())
         } else {
             Ok(())
         }
@@ -227,7 +222,7 @@ impl Reader<'_> {
 }
 
 /// Returns the text of a manifest, or the output of a kustomization.
-async fn load(reader: &Reader<'_>, inputs: &mut Inputs, input: &Path) -> Result<Vec<u8>, Problems> {
+async fn load(reader: &Reader<'_>, inputs: &mut Inputs, input: &Path) -> Result<Vec<u8>, Findings> {
     let Some(mut stage) = inputs.stages.remove(input) else {
         return Ok(reader.repo.read(input)?);
     };
@@ -237,11 +232,13 @@ async fn load(reader: &Reader<'_>, inputs: &mut Inputs, input: &Path) -> Result<
     stage.build(&mut inputs.warnings).await
 }
 
-async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Problems> {
+async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Findings> {
     let (repo, mut directory, mut size) = (&reader.repo, Directory::default(), 0);
     let shared = repo.clone();
-    let (mut inputs, (has_flux, unapplied)) =
-        tool::blocking(move || Ok((Inputs::find(&shared, &path)?, shared.foreign_settings(&path)))).await?;
+    let (mut inputs, (has_flux, unapplied)) = tool::blocking(move || {
+        Ok::<_, Finding>((Inputs::find(&shared, &path)?, shared.foreign_settings(&path)))
+    })
+    .await?;
     reader.check_downloaded()?;
     let (mut objects, mut invalid, mut problems) = (
         Vec::<Located>::new(),
@@ -300,7 +297,7 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Pr
         .warnings
         .extend(inputs.warnings.into_iter().chain(unapplied));
     let directory = problems
-        .record(tool::blocking(move || Ok(marks::translate(directory, has_flux))).await?)
+        .record(tool::blocking(move || marks::translate(directory, has_flux)).await)
         .unwrap_or_default();
     let files = inputs
         .files
@@ -309,13 +306,13 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Pr
         .collect();
     problems
         .finish()
-        .map_err(|it| it.locate(&Locations::new(repo, &files)))?;
+        .map_err(|it| Locations::new(repo, &files).locate(it))?;
     if directory.objects.is_empty() {
         let advice = directory.warnings.first().map_or(
             "if a plugin generates them, commit its output; to remove the application, delete the Source",
             |it| it,
         );
-        return Err(format!("there are no objects; {advice}").into());
+        return Err("there are no objects".remedy(advice).into());
     }
     Ok(Build {
         directory,
@@ -325,15 +322,15 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Pr
 }
 
 /// Refuses what causes a warning, such as a duplicate key after a bad merge.
-fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
+fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, Finding> {
     let warning = std::cell::Cell::new(None);
     let objects = parse_leniently(name, bytes, &|it| {
-        warning.set(it.split(';').next().map(str::to_owned))
+        warning.set(it.split(';').next().map(Finding::from))
     });
     warning.take().map_or(objects, Err)
 }
 
-fn parse_leniently(name: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>, String> {
+fn parse_leniently(name: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>, Finding> {
     // Repositories hold JSON for other tools, such as `renovate.json`.
     let is_foreign = |it: Value| it.get("kind").is_none() && !it.to_string().contains("\"apiVersion\":");
     if serde_json::from_slice(bytes).is_ok_and(is_foreign) {
@@ -348,17 +345,13 @@ fn parse_leniently(name: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<
     if let Some(remedy) = kustomize::misnamed(name.as_ref())
         && application::documents(bytes, &mut |_| {}).is_ok_and(|it| it.first().is_some_and(is_kustomization))
     {
-        return Err(format!("{name}: {remedy}"));
+        return Err(remedy.in_file(name));
     }
-    application::manifest::parse(name, bytes, warn).map_err(|it| it.to_string())
+    application::manifest::parse(name, bytes, warn).map_err(|it| it.to_string().into())
 }
 
-pub(crate) fn too_large(path: &Path) -> String {
-    format!(
-        "{}: the manifests are larger than {} MiB",
-        path.display(),
-        MAX_BYTES >> 20
-    )
+pub(crate) fn too_large(path: &Path) -> Finding {
+    format!("the manifests are larger than {} MiB", MAX_BYTES >> 20).in_file(path.display())
 }
 
 pub(crate) fn is_manifest(file: &Path) -> bool {

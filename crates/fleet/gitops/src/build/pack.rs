@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use adoption::{Describe as _, Finding};
 use fleet_api::chart_archive::{self, MAX_ARCHIVE_BYTES};
 use fleet_api::entry::Digest;
 use helm::Helm;
@@ -13,7 +14,7 @@ use machinery::json::{items, text};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
-use super::Problems;
+use super::Findings;
 use super::files::Files;
 use super::inputs::{UNREAD_SETTINGS, patterns, settings_files};
 use crate::remotes::Remotes;
@@ -70,9 +71,9 @@ struct Collected {
     warnings: BTreeMap<String, PathBuf>,
 }
 
-fn parse(files: &archive::Files, path: &str) -> Result<Value, String> {
+fn parse(files: &archive::Files, path: &str) -> Result<Value, Finding> {
     let text = application::decode_text(files.get(path).map_or(&[], |it| it))?;
-    codec::yaml::parse_one(&text).map_err(|error| error.to_string())
+    codec::yaml::parse_one(&text).map_err(|error| error.to_string().into())
 }
 
 fn version_of(value: &Value) -> String {
@@ -90,38 +91,38 @@ fn satisfies(version: &str, range: &str) -> bool {
 }
 
 impl Collected {
-    fn add(&mut self, name: String, content: Vec<u8>) -> Result<(), String> {
+    fn add(&mut self, name: String, content: Vec<u8>) -> Result<(), Finding> {
         self.bytes += content.len();
         self.files.insert(name, content);
         if self.bytes as u64 > UNPACKED_LIMIT {
-            return Err(format!("its files are larger than {} MiB", UNPACKED_LIMIT >> 20));
+            return Err(format!("its files are larger than {} MiB", UNPACKED_LIMIT >> 20).into());
         } else if self.files.len() > MAX_FILES {
-            return Err(format!("it has more than {MAX_FILES} files"));
+            return Err(format!("it has more than {MAX_FILES} files").into());
         }
         Ok(())
     }
 
     /// Helm would install ciphertext as it is. Other than in a Secret or ConfigMap, it may be unused, or meant for an operator.
-    fn check_ciphertext(&mut self, file: &Path, name: &str, content: &[u8]) -> Result<(), String> {
+    fn check_ciphertext(&mut self, file: &Path, name: &str, content: &[u8]) -> Result<(), Finding> {
         let text = String::from_utf8_lossy(content);
         if application::manifest::marks::refuse_ciphertext(&json!({"file": text})).is_ok() {
             return Ok(());
         }
-        let problem =
-            "it is encrypted with SOPS, and a chart's files are not decrypted; deliver it beside the chart";
+        let problem = "it is encrypted with SOPS, and a chart's files are not decrypted"
+            .remedy("deliver it beside the chart");
         if name.contains("templates/")
             && text
                 .lines()
                 .any(|it| ["kind: Secret", "kind: ConfigMap"].contains(&it.trim_end()))
         {
-            return Err(format!("{}: {problem}", file.display()));
+            return Err(problem.in_file(file.display()));
         }
-        self.warnings.insert(problem.to_owned(), file.to_owned());
+        self.warnings.insert(problem.to_string(), file.to_owned());
         Ok(())
     }
 
     /// Adds a directory's files as `helm package` would, under `prefix`.
-    fn add_files(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<(), String> {
+    fn add_files(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<(), Finding> {
         let ignored = patterns(&self.repo, directory, ".helmignore")?;
         let name_of = |entry: &Path| {
             entry
@@ -152,7 +153,7 @@ impl Collected {
     }
 
     /// Returns the versions of a dependency that the chart at `prefix` has in its `charts`.
-    fn subchart_versions(&self, prefix: &str, name: &str) -> Result<Vec<String>, String> {
+    fn subchart_versions(&self, prefix: &str, name: &str) -> Result<Vec<String>, Finding> {
         let (below, mut versions) = (format!("{prefix}charts/"), Vec::new());
         for (path, content) in &self.files {
             // Helm ignores these names.
@@ -161,19 +162,19 @@ impl Collected {
                 Some(Some((_, CHART_FILE))) => parse(&self.files, path),
                 Some(None) if Path::new(path).extension().is_some_and(|it| it == "tgz") => {
                     archive::unpack(content)
-                        .map_err(|it| it.to_string())
+                        .map_err(|it| it.to_string().into())
                         .and_then(|it| parse(&it, CHART_FILE))
                 }
                 Some(_) | None => continue,
             };
-            let metadata = metadata.map_err(|it| format!("{}: {it}", &path[prefix.len()..]))?;
+            let metadata = metadata.within(&path[prefix.len()..])?;
             versions.extend((metadata["name"] == name).then(|| version_of(&metadata)));
         }
         Ok(versions)
     }
 
     /// Returns whether a dependency is in `charts`. In another version Helm installs it too, but ignores its alias.
-    fn has_subchart(&mut self, directory: &Path, prefix: &str, dependency: &Value) -> Result<bool, String> {
+    fn has_subchart(&mut self, directory: &Path, prefix: &str, dependency: &Value) -> Result<bool, Finding> {
         let (name, range) = (text(&dependency["name"]), version_of(dependency));
         if range.is_empty() && dependency["alias"].is_string() {
             let warning = format!("dependency {name:?}: Helm ignores its alias, because it has no version");
@@ -182,52 +183,51 @@ impl Collected {
         let versions = self.subchart_versions(prefix, name)?;
         if !versions.is_empty() && !versions.iter().any(|it| satisfies(it, &range)) {
             let problem = format!(
-                "dependency {name:?}: charts/ has version {}, which does not satisfy {range:?}; run `helm dependency update`",
+                "dependency {name:?}: charts/ has version {}, which does not satisfy {range:?}",
                 versions.join(", ")
-            );
+            )
+            .remedy("run `helm dependency update`");
             if dependency["alias"].is_string() {
                 return Err(problem);
             }
-            self.warnings.insert(problem, directory.join(CHART_FILE));
+            self.warnings
+                .insert(problem.to_string(), directory.join(CHART_FILE));
         }
         Ok(!versions.is_empty())
     }
 
     /// Adds a chart and the dependencies that its `charts` lacks. Returns its `Chart.yaml`.
-    fn add_chart(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<Value, String> {
+    fn add_chart(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<Value, Finding> {
         if !self.repo.is_file(&directory.join(CHART_FILE)) {
-            return Err(format!(
-                "{}: not a chart, because it has no {CHART_FILE}",
-                directory.display()
-            ));
+            return Err(format!("not a chart, because it has no {CHART_FILE}").in_file(directory.display()));
         } else if prefix.matches("charts/").count() > MAX_DEPTH {
-            return Err(format!("{}: its dependencies form a cycle", directory.display()));
+            return Err("its dependencies form a cycle".in_file(directory.display()));
         }
         self.add_files(chart, directory, prefix)?;
-        let in_file = |name: &'static str| {
-            move |problem: String| format!("{}: {problem}", directory.join(name).display())
-        };
+        let file = |name| directory.join(name).display().to_string();
         let [metadata, requirements, lock, old_lock] =
             [CHART_FILE, "requirements.yaml", "Chart.lock", "requirements.lock"]
-                .map(|name| parse(&self.files, &format!("{prefix}{name}")).map_err(in_file(name)));
+                .map(|name| parse(&self.files, &format!("{prefix}{name}")).in_file(file(name)));
         let (metadata, requirements, locks) = (metadata?, requirements?, [lock?, old_lock?]);
         let values = self.files.get(&format!("{prefix}{DEFAULT_VALUES}"));
-        let values =
-            application::decode_text(values.map_or(&[], |it| it)).map_err(in_file(DEFAULT_VALUES))?;
+        let values = application::decode_text(values.map_or(&[], |it| it)).in_file(file(DEFAULT_VALUES))?;
         application::manifest::marks::refuse_ciphertext(&json!({"values": values}))
-            .map_err(in_file(DEFAULT_VALUES))?;
+            .in_file(file(DEFAULT_VALUES))?;
         let listed = items(&metadata["dependencies"]).chain(items(&requirements["dependencies"]));
         let mut missing = BTreeSet::new();
         for it in listed {
             if !self
                 .has_subchart(directory, prefix, it)
-                .map_err(in_file(CHART_FILE))?
+                .in_file(file(CHART_FILE))?
             {
                 missing.insert((text(&it["name"]), text(&it["repository"]), version_of(it)));
             }
         }
         for (index, (name, repository, range)) in missing.into_iter().enumerate() {
-            let failed = |problem: String| in_file(CHART_FILE)(format!("dependency {name:?}: {problem}"));
+            let failed = |it: Finding| {
+                it.within(format!("dependency {name:?}"))
+                    .in_file(file(CHART_FILE))
+            };
             let place = format!("{prefix}charts/dependency-{index}/");
             if let Some(path) = repository.strip_prefix("file://") {
                 let added = self.add_chart(
@@ -236,18 +236,18 @@ impl Collected {
                     &place,
                 )?;
                 if added["name"] != name {
-                    return Err(failed(format!("{path} holds the chart {}", added["name"])));
+                    return Err(failed(format!("{path} holds the chart {}", added["name"]).into()));
                 }
                 let version = version_of(&added);
                 if !satisfies(&version, &range) {
-                    return Err(failed(format!(
-                        "{path} has version {version}, which does not satisfy {range:?}"
-                    )));
+                    return Err(failed(
+                        format!("{path} has version {version}, which does not satisfy {range:?}").into(),
+                    ));
                 }
                 continue;
             } else if !repository.contains("://") {
                 return Err(failed(
-                    "it is not in charts/, so its repository must be a URL or begin with file://".to_owned(),
+                    "it is not in charts/, so its repository must be a URL or begin with file://".into(),
                 ));
             }
             let locked = locks.iter().flat_map(|it| items(&it["dependencies"]));
@@ -256,8 +256,8 @@ impl Collected {
                 gotemplate::highest_version(&range, locked.map(|it| text(&it["version"]))).unwrap_or(&range);
             let spec =
                 json!({"repo": repository, "chart": name, "version": version, "plainHTTP": chart.plain_http});
-            let source =
-                Source::from_object(&json!({"spec": spec})).map_err(|error| failed(error.to_string()))?;
+            let source = Source::from_object(&json!({"spec": spec}))
+                .map_err(|error| failed(error.to_string().into()))?;
             self.remote.push((place, source));
         }
         Ok(metadata)
@@ -267,7 +267,7 @@ impl Collected {
 impl Chart {
     /// # Errors
     /// Names the file or dependency that cannot be read.
-    pub async fn pack(self, helm: &Helm) -> Result<Packed, String> {
+    pub async fn pack(self, helm: &Helm) -> Result<Packed, Findings> {
         let repo = Files::on_disk(&self.root, Vec::new());
         self.pack_from(repo, helm, None).await
     }
@@ -278,7 +278,7 @@ impl Chart {
         repo: Files,
         helm: &Helm,
         remotes: Option<&Remotes>,
-    ) -> Result<Packed, String> {
+    ) -> Result<Packed, Findings> {
         self.pack_with_values(None, repo, helm, remotes).await
     }
 
@@ -289,9 +289,9 @@ impl Chart {
         repo: Files,
         helm: &Helm,
         remotes: Option<&Remotes>,
-    ) -> Result<Packed, String> {
+    ) -> Result<Packed, Findings> {
         let title = self.directory.display().to_string();
-        let failed = |problem: String| format!("{title}: {problem}");
+        let failed = |it: Finding| it.in_file(&title);
         let (mut collected, metadata) = tool::blocking(move || {
             let mut collected = Collected {
                 repo,
@@ -306,20 +306,20 @@ impl Chart {
             collected
                 .warnings
                 .extend(unread.next().map(|it| (UNREAD_SETTINGS.to_owned(), it)));
-            Ok((collected, metadata))
+            Ok::<_, Finding>((collected, metadata))
         })
         .await?;
         let (name, version) = (text(&metadata["name"]).to_owned(), version_of(&metadata));
         if name.is_empty() || version.is_empty() {
-            return Err(failed(format!("its {CHART_FILE} needs a name and a version")));
+            return Err(failed(format!("its {CHART_FILE} needs a name and a version").into()).into());
         }
-        let mut problems = Problems::default();
+        let mut problems = Findings::default();
         for (place, source) in std::mem::take(&mut collected.remote) {
-            let failed = |problem: String| {
-                failed(format!(
-                    "cannot pull the dependency {} from {}: {problem}",
+            let failed = |it: Finding| {
+                failed(it.within(format!(
+                    "cannot pull the dependency {} from {}",
                     source.chart, source.repo
-                ))
+                )))
             };
             let pulled = if let Some(remotes) = remotes {
                 remotes.chart(&source.repo, &source.chart, &source.version)
@@ -330,16 +330,16 @@ impl Chart {
                 let pulled = helm.pull(&source, &CancellationToken::new()).await;
                 pulled
                     .map(|it| it.archive[..].into())
-                    .map_err(|it| it.to_string())
+                    .map_err(|it| it.to_string().into())
             };
             let Some(pulled) = problems.record(pulled.map_err(failed)) else {
                 continue;
             };
-            for (path, content) in archive::unpack(&pulled).map_err(|it| failed(it.to_string()))? {
+            for (path, content) in archive::unpack(&pulled).map_err(|it| failed(it.to_string().into()))? {
                 collected.add(format!("{place}{path}"), content).map_err(failed)?;
             }
         }
-        problems.finish().map_err(|it| it.to_string())?;
+        problems.finish()?;
         let Collected {
             files,
             read,
@@ -348,12 +348,14 @@ impl Chart {
         } = collected;
         let archive = tool::blocking(move || archive::pack(&files).map_err(|it| it.to_string()))
             .await
-            .map_err(failed)?;
+            .in_file(&title)?;
         if archive.len() > MAX_ARCHIVE_BYTES {
             let limit = MAX_ARCHIVE_BYTES >> 20;
-            return Err(failed(format!(
-                "its archive is larger than {limit} MiB; list what it does not need in .helmignore"
-            )));
+            return Err(failed(
+                format!("its archive is larger than {limit} MiB")
+                    .remedy("list what it does not need in .helmignore"),
+            )
+            .into());
         }
         Ok(Packed {
             digest: Digest::from_bytes(&archive),

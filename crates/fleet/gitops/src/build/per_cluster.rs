@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use adoption::{Describe as _, Finding};
 use application::source::{Directory, Members};
 use distribution::cluster_path::ClusterPath;
 use fleet_api::chart_archive::Archives;
@@ -56,7 +57,7 @@ impl Collector {
         names: &[String],
         directory: Directory,
         clusters: BTreeSet<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         self.archives.extend(directory.archives);
         self.warnings.extend(directory.warnings);
         let members = Members {
@@ -99,7 +100,7 @@ pub(crate) struct Built<'a> {
 }
 
 /// Returns the directories of a build, which may be only one.
-pub(crate) fn directories<'a>(reader: &Reader<'a>, build: &'a Directory) -> Result<Vec<Built<'a>>, String> {
+pub(crate) fn directories<'a>(reader: &Reader<'a>, build: &'a Directory) -> Result<Vec<Built<'a>>, Finding> {
     let (path, mut clusters) = (
         ClusterPath::parse(reader.settings.path())?,
         BTreeMap::<_, Vec<_>>::new(),
@@ -136,11 +137,11 @@ pub(crate) fn directories<'a>(reader: &Reader<'a>, build: &'a Directory) -> Resu
 }
 
 /// A directory that cannot be built is no error here, because no cluster may select it.
-pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str) -> Result<Build, String> {
+pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str) -> Result<Build, Finding> {
     let repo = &reader.repo;
     // Several names may be links to one directory.
     let mut names: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
-    for name in matches(repo, &repo.root, path).map_err(|it| reader.relative(&it))? {
+    for name in matches(repo, &repo.root, path).map_err(|it| it.rename(|it| reader.relative(it)))? {
         if let Some(directory) = repo
             .resolve(&repo.root.join(&name))
             .ok()
@@ -150,7 +151,7 @@ pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str
         }
     }
     if names.is_empty() {
-        return Err(format!("{written}: it matches no directory of the repository"));
+        return Err("it matches no directory of the repository".in_file(written));
     }
     let (mut all, mut files) = (Collector::default(), BTreeSet::new());
     let builds = Vec::from_iter(

@@ -11,20 +11,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use adoption::request::{Decryption, Output};
-use adoption::{Built, Request};
+use adoption::{Built, Describe as _, Request};
 use distribution::overrides::scoped::merge_values;
 use fleet_api::feed::Feed;
-use machinery::meta;
+
 use serde_json::json;
 
 use self::artifact::Opened;
 use self::kustomization::Prepared;
 use super::files::Files;
 use super::kustomize::Stage;
+use super::locations::Locations;
 use super::pack::Chart;
-use super::problems::Locations;
 use super::sops::{Decryptor, Keys, Plaintexts};
-use super::{Context, Problems, ReadSet, parse};
+use super::{Context, Findings, ReadSet, parse};
 use crate::remotes::Resolved;
 use crate::tool;
 
@@ -47,7 +47,7 @@ pub(crate) async fn build(
     request: &Request,
     context: &Context,
     previous: Option<&Outcome>,
-) -> Result<Outcome, Problems> {
+) -> Result<Outcome, Findings> {
     let artifact = request.artifact.clone();
     let opened = tool::blocking(move || Opened::new(&artifact, &own)).await?;
     let (mut repo, mut keys) = (opened.files.clone(), None);
@@ -56,11 +56,7 @@ pub(crate) async fn build(
         // As in Flux, remote bases get no credentials.
         repo.remotes = repo.remotes.anonymous();
         keys = match decryption {
-            Some(Decryption::Secret(secret)) => Some(
-                Keys::default()
-                    .with_secret(secret)
-                    .map_err(|it| format!("Secret {}: {it}", meta::namespaced_name(secret)))?,
-            ),
+            Some(Decryption::Secret(secret)) => Some(Keys::default().with_secret(secret).of(secret)?),
             Some(Decryption::Root) => context.keys.clone(),
             None => None,
         };
@@ -82,7 +78,7 @@ pub(crate) async fn build(
     let decryptor = Decryptor::new(&inner);
     let path = repo
         .existing(&repo.root.join(&request.path))
-        .map_err(|it| opened.relative(&it))?;
+        .edit(|it| opened.rename(it))?;
     let result = Box::pin(output(
         &repo,
         path,
@@ -91,10 +87,7 @@ pub(crate) async fn build(
         decryptor.as_ref(),
     ))
     .await;
-    let (mut built, remotes) = (
-        result.map_err(|all| all.map(|it| opened.relative(it)))?,
-        repo.remotes.resolved(),
-    );
+    let (mut built, remotes) = (result.edit(|it| opened.rename(it))?, repo.remotes.resolved());
     repo.check_complete()?;
     built
         .positions
@@ -126,7 +119,7 @@ async fn output(
     output: Output,
     context: &Context,
     decryptor: Option<&Decryptor<'_>>,
-) -> Result<Built, Problems> {
+) -> Result<Built, Findings> {
     let shared = repo.clone();
     let prepare: Prepare = match output {
         Output::Kustomization { settings, .. } => {
@@ -160,22 +153,22 @@ async fn output(
                 .iter()
                 .map(|it| repo.root.join(it))
                 .filter(|it| !ignores_missing || repo.is_file(it));
-            return Ok(chart(repo, path, files.collect(), context).await?);
+            return chart(repo, path, files.collect(), context).await;
         }
     };
     manifests(repo, path, prepare, decryptor).await
 }
 
-type Prepare = Box<dyn FnOnce(&Files, &Path) -> Result<Prepared, Problems> + Send>;
+type Prepare = Box<dyn FnOnce(&Files, &Path) -> Result<Prepared, Findings> + Send>;
 
 async fn manifests(
     repo: &Files,
     directory: PathBuf,
     prepare: Prepare,
     decryptor: Option<&Decryptor<'_>>,
-) -> Result<Built, Problems> {
+) -> Result<Built, Findings> {
     let (shared, name, mut warnings) = (repo.clone(), directory.display().to_string(), BTreeSet::new());
-    let (objects, files) = match tool::blocking(move || Ok(prepare(&shared, &directory))).await?? {
+    let (objects, files) = match tool::blocking(move || prepare(&shared, &directory)).await? {
         Prepared::Plain(objects, files, own) => {
             warnings = own;
             (objects, files)
@@ -200,7 +193,7 @@ async fn manifests(
             .objects(&mut objects, &mut warnings)
             .await
             .finish()
-            .map_err(|it| it.locate(&Locations::new(&repo, &files)))?;
+            .map_err(|it| Locations::new(&repo, &files).locate(it))?;
     }
     let finish = move || {
         let locations = Locations::new(&repo, &files);
@@ -215,7 +208,7 @@ async fn manifests(
             ..Built::default()
         })
     };
-    Ok(tool::blocking(finish).await?)
+    tool::blocking(finish).await
 }
 
 async fn chart(
@@ -223,10 +216,10 @@ async fn chart(
     directory: PathBuf,
     values_files: Vec<PathBuf>,
     context: &Context,
-) -> Result<Built, String> {
+) -> Result<Built, Findings> {
     let (mut values, mut spec) = (json!({}), json!({}));
     for file in &values_files {
-        let failed = |problem: String| format!("{}: {problem}", file.display());
+        let failed = |problem: String| problem.in_file(file.display());
         if let Some(document) = application::documents(&repo.read(file)?, &mut |_| {})
             .map_err(failed)?
             .into_iter()

@@ -191,11 +191,10 @@ async fn a_directory_is_read_whole_or_refused() {
             render_checkout(&source, &root, &Context::default()).await,
             build(&commit, &Settings::of(&source), &Context::default())
                 .await
-                .map_err(|it| it.to_string())
                 .map(|it| it.directory),
         ] {
             let outcome = built.map_or_else(
-                |it| it,
+                |it| it.to_string(),
                 |it| {
                     format!(
                         "{} objects, {} skipped {:?}",

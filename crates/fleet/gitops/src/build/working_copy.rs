@@ -15,7 +15,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::files::Files;
-use super::{Context, Settings, TIMEOUT, build_from, with_downloads};
+use super::{Context, Findings, Settings, TIMEOUT, build_from, with_downloads};
 use crate::fetch::credentials::Credentials;
 use crate::fetch::github::Tokens;
 use crate::plan::siblings::SourceInfo;
@@ -30,10 +30,10 @@ pub async fn render_checkout(
     source: &Value,
     directory: &Path,
     context: &Context,
-) -> Result<Directory, String> {
+) -> Result<Directory, Findings> {
     let (repo, settings) = (files(source, directory, context).await?, Settings::of(source));
     let built = with_downloads(context, || build_from(repo.clone(), &settings, context)).await;
-    Ok(built.map_err(|it| it.to_string())?.directory)
+    Ok(built?.directory)
 }
 
 /// Like [`render_checkout`], for a root.
@@ -45,7 +45,7 @@ pub async fn expand_checkout(
     root: &Value,
     directory: &Path,
     context: &Context,
-) -> Result<crate::roots::Applications, String> {
+) -> Result<crate::roots::Applications, Findings> {
     let reference = Source::view(root).status().revision().resolved_ref();
     crate::dry_run::expand(
         hub,

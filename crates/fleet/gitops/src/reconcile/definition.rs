@@ -35,7 +35,7 @@ impl Pass<'_> {
             ));
         } else if !planned.holds.is_empty() {
             return Err(Stop::Blocked(
-                Reason::Held.with(planned.problems().join("\nerror: ")).at(target),
+                Reason::Held.with(planned.problems().to_string()).at(target),
             ));
         }
         let spec = Spec::parse(&published.root).map_err(|it| Reason::InvalidSpec.with(it))?;
@@ -57,9 +57,7 @@ impl Pass<'_> {
             return Ok(());
         }
         Err(Stop::Blocked(
-            Reason::Held
-                .with(planned.partial_holds.join("\nerror: "))
-                .at(target),
+            Reason::Held.with(planned.partial_holds.to_string()).at(target),
         ))
     }
 

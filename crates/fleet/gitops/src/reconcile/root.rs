@@ -151,7 +151,7 @@ impl Pass<'_> {
             )
             .await;
         let waits = self.yield_to_downloads(&attempt);
-        let expansion = Arc::new(expanded.map_err(|it| Reason::RenderFailed.with(it))?);
+        let expansion = Arc::new(expanded.map_err(|it| Reason::RenderFailed.with(it.to_string()))?);
         round.expansion = waits.is_ok().then(|| Arc::clone(&expansion));
         if waits.is_ok() || round.is_urgent {
             self.publish(expansion, round, remote).await?;
@@ -220,15 +220,18 @@ impl Pass<'_> {
         if self.state.applied.as_ref().is_none_or(|it| it.id != revision.id) {
             revision.applied_at = self.now();
         }
+        let published = self.reconciler.published(self.key);
+        // No application knows what the others lack.
+        revision.warnings.extend(
+            published
+                .as_ref()
+                .and_then(|it| it.applications.findings().missing_remotes()),
+        );
         (self.state.applied, self.state.is_pruned) = (Some(revision), true);
-        match self
-            .reconciler
-            .published(self.key)
-            .filter(|it| !it.applications.problems.is_empty())
-        {
+        match published.filter(|it| !it.applications.problems.is_empty()) {
             Some(it) => Err(Stop::Blocked(
                 Reason::RenderFailed
-                    .with(it.applications.problems.join("\nerror: "))
+                    .with(it.applications.problems.to_string())
                     .at(&it.download.checkout.target),
             )),
             None => Ok(()),

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use adoption::{Describe as _, Finding};
 use reqwest::Url;
 
 /// A URL without user, query and `.git`. It is safe to print, because a token would be in what is left out.
@@ -14,7 +15,7 @@ pub(crate) struct Address {
 
 impl Address {
     /// Refuses a URL that a client or server could take for another path.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Finding> {
         let text = match text.split_once(':') {
             _ if text.starts_with('/') => format!("file://{text}"),
             Some((host, path)) if !path.starts_with("//") => format!("ssh://{host}/{path}"),
@@ -32,10 +33,10 @@ impl Address {
             || path.contains("%5c")
             || path.contains(|it: char| it.is_control() || "\\#".contains(it))
         {
-            return Err("a URL must not have `..`, `#` or a backslash".to_owned());
+            return Err("a URL must not have `..`, `#` or a backslash".into());
         } else if url.password().is_some() || url.scheme() != "ssh" && !url.username().is_empty() {
             return Err(
-                "a URL must not hold credentials; put them into the Secret of spec.secretRef".to_owned(),
+                "a URL must not hold credentials".remedy("put them into the Secret of spec.secretRef")
             );
         }
         let port = url.port().filter(|it| (url.scheme(), *it) != ("ssh", 22));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use adoption::{Describe as _, Finding};
 use fleet_api::chart_version::is_exact;
 use fleet_api::entry::Digest;
 use machinery::json::{entries, items, text};
@@ -11,7 +12,7 @@ use reqwest::Url;
 use serde_json::Value;
 
 use super::request::{Fetched, Resource};
-use super::{Address, Input, Registry, Remotes, UNAUTHORIZED, file_of};
+use super::{Address, Input, Registry, Remotes, file_of, unauthorized};
 
 const CHART_LAYERS: [&str; 2] = [
     "application/vnd.cncf.helm.chart.content.v1.tar+gzip",
@@ -66,14 +67,14 @@ fn token_url(challenge: &str, repository: &str) -> Option<Url> {
     .ok()
 }
 
-fn json_of(fetched: Fetched) -> Result<Value, String> {
+fn json_of(fetched: Fetched) -> Result<Value, Finding> {
     serde_json::from_slice(&file_of(fetched)?.1)
-        .map_err(|error| format!("the registry's response is not JSON: {error}"))
+        .map_err(|error| format!("the registry's response is not JSON: {error}").into())
 }
 
 impl Remotes {
     /// Returns the archive of a chart. `version` may be a range, or empty for the newest.
-    pub(crate) fn chart(&self, repo: &str, name: &str, version: &str) -> Result<Arc<[u8]>, String> {
+    pub(crate) fn chart(&self, repo: &str, name: &str, version: &str) -> Result<Arc<[u8]>, Finding> {
         let (repo, version) = (
             repo.trim_end_matches('/'),
             if version.is_empty() { "*" } else { version },
@@ -85,7 +86,7 @@ impl Remotes {
                 it.download(repo, name, version)
             }
         });
-        let (digest, archive) = found.map_err(|error| format!("chart {name} {version}: {error}"))?;
+        let (digest, archive) = found.within(format!("chart {name} {version}"))?;
         let input = Input::Chart {
             repo: repo.to_owned(),
             name: name.to_owned(),
@@ -95,10 +96,10 @@ impl Remotes {
         Ok(archive)
     }
 
-    fn download(&self, repo: &str, name: &str, version: &str) -> Result<(Digest, Arc<[u8]>), String> {
+    fn download(&self, repo: &str, name: &str, version: &str) -> Result<(Digest, Arc<[u8]>), Finding> {
         let url = format!("{repo}/index.yaml");
         let Fetched::Index(index) = self.fetch(&Resource::Index, &url, None)? else {
-            return Err(UNAUTHORIZED.to_owned());
+            return Err(unauthorized());
         };
         let found = index
             .find(name, version)
@@ -110,7 +111,7 @@ impl Remotes {
         )?)
     }
 
-    fn pull(&self, url: &str, version: &str) -> Result<(Digest, Arc<[u8]>), String> {
+    fn pull(&self, url: &str, version: &str) -> Result<(Digest, Arc<[u8]>), Finding> {
         self.check(url)?;
         let reference: oci_client::Reference = url["oci://".len()..]
             .parse()
@@ -131,7 +132,7 @@ impl Remotes {
             let Fetched::Challenge(challenge) = &fetched else {
                 return Ok(fetched);
             };
-            let realm = token_url(challenge, reference.repository()).ok_or(UNAUTHORIZED)?;
+            let realm = token_url(challenge, reference.repository()).ok_or_else(unauthorized)?;
             let issuer = Registry {
                 origin: self
                     .admit(&Resource::File, realm.as_str(), Some(&registry))?
@@ -161,7 +162,7 @@ impl Remotes {
                     )
                 })?;
                 let Fetched::Tags(page) = get(&Resource::Tags, url)? else {
-                    return Err(UNAUTHORIZED.to_owned());
+                    return Err(unauthorized());
                 };
                 tags.extend(page.tags.iter().cloned());
                 next = page.next.as_ref().map(Url::to_string);
@@ -178,6 +179,6 @@ impl Remotes {
         let expected = &*layer.ok_or("the artifact is not a chart")?.digest;
         let blob = Some(file_of(get(&Resource::File, format!("{api}/blobs/{expected}"))?)?)
             .filter(|it| it.0.to_string() == expected);
-        blob.ok_or_else(|| format!("the download does not have the digest {expected}"))
+        blob.ok_or_else(|| format!("the download does not have the digest {expected}").into())
     }
 }

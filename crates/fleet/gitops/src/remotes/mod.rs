@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use adoption::argocd::allows_repository;
 use adoption::request::Repository;
+use adoption::{Describe as _, Finding, Remedy};
 use clock::MutexExt as _;
 use fleet_api::chart_version::is_exact;
 use fleet_api::entry::Digest;
@@ -32,7 +33,6 @@ const MAX_REDIRECTS: usize = 10;
 const MAX_INPUTS: usize = 200;
 const MAX_REQUESTS: usize = 10 * MAX_INPUTS;
 const MAX_TOTAL_BYTES: u64 = 4 * MAX_BYTES;
-const UNAUTHORIZED: &str = "the server responded with 401 Unauthorized; check the Secret of spec.secretRef, which plain HTTP gets only with --insecure";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Input {
@@ -103,8 +103,6 @@ struct Log {
     resolved: Resolved,
     requests: BTreeSet<(Resource, String)>,
     bytes: u64,
-    /// The prefixes that `spec.remotes` lacks.
-    missing: BTreeSet<String>,
 }
 
 /// One build's access to remotes. Clones record together. The default allows nothing.
@@ -115,9 +113,14 @@ pub(crate) struct Remotes {
     log: Arc<Mutex<Log>>,
 }
 
-fn file_of(fetched: Fetched) -> Result<(Digest, Arc<[u8]>), String> {
+fn unauthorized() -> Finding {
+    "the server responded with 401 Unauthorized"
+        .remedy("check the Secret of spec.secretRef, which plain HTTP gets only with --insecure")
+}
+
+fn file_of(fetched: Fetched) -> Result<(Digest, Arc<[u8]>), Finding> {
     let Fetched::File(digest, bytes) = fetched else {
-        return Err(UNAUTHORIZED.to_owned());
+        return Err(unauthorized());
     };
     Ok((digest, bytes))
 }
@@ -165,7 +168,7 @@ impl Remotes {
     }
 
     /// Returns access to a repository that a definition names, with only that repository's credentials.
-    pub(crate) fn of_repository(&self, repository: &Repository) -> Result<Self, String> {
+    pub(crate) fn of_repository(&self, repository: &Repository) -> Result<Self, Finding> {
         self.check(&repository.url)?;
         let mut remotes = self.anonymous();
         let access = Arc::make_mut(&mut remotes.access);
@@ -181,8 +184,7 @@ impl Remotes {
                     .flat_map(|it| entries(&it["data"]))
                     .map(|it| (it.0, it.1.clone())),
             );
-            access.credentials = Credentials::from_secret(&json!({"data": data}))
-                .map_err(|it| format!("Secret {}: {it}", machinery::meta::namespaced_name(first)))?;
+            access.credentials = Credentials::from_secret(&json!({"data": data})).of(first)?;
         }
         Ok(remotes)
     }
@@ -200,8 +202,8 @@ impl Remotes {
         &self,
         resource: &Resource,
         url: &str,
-        get: impl FnOnce(&Self) -> Result<T, String>,
-    ) -> Result<T, String> {
+        get: impl FnOnce(&Self) -> Result<T, Finding>,
+    ) -> Result<T, Finding> {
         let Some(Repository {
             url: own,
             source_repos: Some(patterns),
@@ -220,11 +222,8 @@ impl Remotes {
         {
             return get(&remotes);
         }
-        get(&remotes.anonymous()).map_err(|error| {
-            format!(
-                "{error}; only the repositories in the AppProject's sourceRepos get the root's credentials"
-            )
-        })
+        get(&remotes.anonymous())
+            .remedy("only the repositories in the AppProject's sourceRepos get the root's credentials")
     }
 
     /// Returns the URL of the Source's own repository.
@@ -242,20 +241,20 @@ impl Remotes {
     }
 
     /// Refuses a URL that `spec.remotes` does not cover, and names the flag that allows it.
-    pub(crate) fn check(&self, url: &str) -> Result<(), String> {
+    pub(crate) fn check(&self, url: &str) -> Result<(), Finding> {
         self.admit(&Resource::Refs, url, None).map(drop)
     }
 
-    fn admit(&self, resource: &Resource, url: &str, registry: Option<&Registry>) -> Result<Address, String> {
+    fn admit(&self, resource: &Resource, url: &str, registry: Option<&Registry>) -> Result<Address, Finding> {
         let (address, is_download) = (
             Address::parse(url)?,
             matches!(resource, Resource::File | Resource::Index | Resource::Tags),
         );
         // A Team sets its own `remotes`, and could otherwise read the hub's metadata service into a ConfigMap.
         if is_download && self.access.is_team && !address.origin.starts_with("https://") {
-            return Err(format!(
-                "{address}: a Team's Source downloads files and charts only over HTTPS"
-            ));
+            return Err(
+                format!("{address}: a Team's Source downloads files and charts only over HTTPS").into(),
+            );
         } else if self.covers(&address) || registry.is_some_and(|it| it.origin == address.origin) {
             return Ok(address);
         }
@@ -264,10 +263,8 @@ impl Remotes {
         } else {
             address.clone()
         };
-        self.log.locked().missing.insert(prefix.to_string());
-        Err(format!(
-            "{address} is not in spec.remotes; allow it with --remote {prefix}"
-        ))
+
+        Err(format!("{address} is not in spec.remotes").remedy(Remedy::Remote(prefix.to_string())))
     }
 
     fn credentials_for(&self, address: &Address) -> Credentials {
@@ -286,16 +283,17 @@ impl Remotes {
     }
 
     /// Returns the response at the end of the redirects.
-    fn fetch(&self, resource: &Resource, url: &str, registry: Option<&Registry>) -> Result<Fetched, String> {
+    fn fetch(&self, resource: &Resource, url: &str, registry: Option<&Registry>) -> Result<Fetched, Finding> {
         let (first, mut url) = (self.admit(resource, url, registry)?, url.to_owned());
         for _ in 0..=MAX_REDIRECTS {
-            let address = self
-                .admit(resource, &url, registry)
-                .map_err(|error| format!("{first} redirects, and {error}"))?;
+            let address = self.admit(resource, &url, registry).edit(|mut it| {
+                it.cause = format!("{first} redirects, and {}", it.cause);
+                it
+            })?;
             let mut log = self.log.locked();
             log.requests.insert((resource.clone(), url.clone()));
             if log.requests.len() > MAX_REQUESTS {
-                return Err(format!("the remotes need more than {MAX_REQUESTS} requests"));
+                return Err(format!("the remotes need more than {MAX_REQUESTS} requests").into());
             }
             let registry = registry.filter(|it| it.origin == address.origin);
             let request = Request {
@@ -308,23 +306,23 @@ impl Remotes {
             };
             match self.attempt.get(request, &address.origin) {
                 Some(Ok(Fetched::Redirect(next))) => url = next,
-                Some(result) => return result.map_err(|error| format!("cannot fetch {address}: {error}")),
-                None => return Err(format!("{address} is being fetched")),
+                Some(result) => return result.within(format!("cannot fetch {address}")),
+                None => return Err(format!("{address} is being fetched").into()),
             }
         }
-        Err(format!("{first} redirects more than {MAX_REDIRECTS} times"))
+        Err(format!("{first} redirects more than {MAX_REDIRECTS} times").into())
     }
 
     /// Fetches the URL of a repository or file.
-    fn fetch_url(&self, resource: &Resource, url: &str) -> Result<Fetched, String> {
+    fn fetch_url(&self, resource: &Resource, url: &str) -> Result<Fetched, Finding> {
         self.as_project(resource, url, |it| {
             Some(it.fetch(resource, url, None)?)
                 .filter(|it| !matches!(it, Fetched::Challenge(_)))
-                .ok_or_else(|| UNAUTHORIZED.to_owned())
+                .ok_or_else(unauthorized)
         })
     }
 
-    fn record(&self, input: Input, id: String, bytes: u64) -> Result<(), String> {
+    fn record(&self, input: Input, id: String, bytes: u64) -> Result<(), Finding> {
         let mut log = self.log.locked();
         if log.resolved.0.insert(input, id).is_none() {
             log.bytes += bytes;
@@ -333,12 +331,13 @@ impl Remotes {
             return Err(format!(
                 "there are more than {MAX_INPUTS} remotes, or they are larger than {} GiB",
                 MAX_TOTAL_BYTES >> 30
-            ));
+            )
+            .into());
         }
         Ok(())
     }
 
-    fn target(&self, url: &str, reference: &str) -> Result<Target, String> {
+    fn target(&self, url: &str, reference: &str) -> Result<Target, Finding> {
         let resource = if url.starts_with("oci://") {
             Resource::Artifact(reference.to_owned())
         } else {
@@ -348,17 +347,16 @@ impl Remotes {
             return Ok(Target::new("", &reference.to_lowercase()));
         }
         let (Fetched::Refs(refs), address) = (self.fetch_url(&resource, url)?, Address::parse(url)?) else {
-            return Err(UNAUTHORIZED.to_owned());
+            return Err(unauthorized());
         };
-        refs.resolve(reference, "")
-            .map_err(|error| format!("{address}: {error}"))
+        refs.resolve(reference, "").within(address)
     }
 
     /// Returns a commit of another repository, with the ref that names it. An empty `reference` is the default branch.
-    pub(crate) fn repository(&self, url: &str, reference: &str) -> Result<(Target, Arc<Tree>), String> {
+    pub(crate) fn repository(&self, url: &str, reference: &str) -> Result<(Target, Arc<Tree>), Finding> {
         let target = self.target(url, reference)?;
         let Fetched::Commit(id, tree) = self.fetch_url(&Resource::Commit(target.clone()), url)? else {
-            return Err(UNAUTHORIZED.to_owned());
+            return Err(unauthorized());
         };
         self.record(
             Input::Repository {
@@ -371,7 +369,7 @@ impl Remotes {
         Ok((target, tree))
     }
 
-    pub(crate) fn file(&self, url: &str) -> Result<Arc<[u8]>, String> {
+    pub(crate) fn file(&self, url: &str) -> Result<Arc<[u8]>, Finding> {
         let (digest, bytes) = file_of(self.fetch_url(&Resource::File, url)?)?;
         self.record(
             Input::File(url.to_owned()),
@@ -383,18 +381,6 @@ impl Remotes {
 
     pub(crate) fn resolved(&self) -> Resolved {
         self.log.locked().resolved.clone()
-    }
-
-    /// Returns the flags that the build lacked, if there are several.
-    pub(crate) fn missing_flags(&self) -> Option<String> {
-        let flags = Vec::from_iter(
-            self.log
-                .locked()
-                .missing
-                .iter()
-                .map(|it| format!("--remote {it}")),
-        );
-        (flags.len() > 1).then(|| format!("the remotes need {}", flags.join(" ")))
     }
 
     /// Returns whether the inputs of an earlier build still resolve as they did. Pinned ones need no request.

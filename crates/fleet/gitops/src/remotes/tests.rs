@@ -66,7 +66,7 @@ async fn settle<T>(remotes: &Remotes, get: impl Fn(&Remotes) -> T) -> T {
 
 #[tokio::test]
 async fn no_response_leads_a_request_or_a_credential_to_another_host() {
-    type Get = fn(&Remotes, &str) -> Result<Arc<[u8]>, String>;
+    type Get = fn(&Remotes, &str) -> Result<Arc<[u8]>, Finding>;
     let cases: [Get; 5] = [
         |it, url| it.file(&format!("{url}/file")),
         |it, url| it.chart(url, "web", "1.x"),
@@ -104,7 +104,7 @@ async fn no_response_leads_a_request_or_a_credential_to_another_host() {
             .await
         };
 
-        let error = with(2).await.unwrap_err();
+        let error = with(2).await.unwrap_err().to_string();
         assert!(
             error.ends_with(&format!("--remote {}", other.url)) && !error.contains("signed"),
             "{error}"
@@ -174,6 +174,7 @@ async fn redirects_and_remotes_are_limited() {
         settle(&remotes, |it| it.file(&url))
             .await
             .unwrap_err()
+            .cause
             .ends_with("more than 10 times")
     );
     let accepted =
@@ -186,7 +187,7 @@ async fn redirects_and_remotes_are_limited() {
         true,
         Attempt::default(),
     );
-    assert!(of_team.file(&url).unwrap_err().ends_with("only over HTTPS"));
+    assert!(of_team.file(&url).unwrap_err().cause.ends_with("only over HTTPS"));
 }
 
 #[tokio::test]
@@ -233,6 +234,7 @@ async fn the_credentials_go_only_where_an_app_project_allows() {
         let error = settle(&remotes, |it| it.chart(url, "web", "1.0.0"))
             .await
             .err()
+            .map(|it| it.to_string())
             .unwrap_or_default();
         assert!(
             error.contains(expected) && error.is_empty() == expected.is_empty(),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use adoption::{Application, Fingerprint};
+use adoption::{Application, Describe as _, Finding, Findings, Fingerprint};
 use distribution::cluster_path::ClusterPath;
 use fleet_api::apps::Subscription;
 use fleet_api::entry::Digest;
@@ -22,6 +22,8 @@ use serde_json::{Value, json};
 use super::selector::narrow;
 use super::{Expansion, default_project, parents, record, releases};
 
+const DELETE_SOURCE: &str = "if that is intended, delete this Source";
+
 /// What the hub has of an application.
 #[derive(Default)]
 pub struct Live {
@@ -34,7 +36,7 @@ pub(super) enum Presence<'a> {
     Defined(&'a Application),
     Absent,
     /// With the reason.
-    Unknown(String),
+    Unknown(Finding),
 }
 
 impl Presence<'_> {
@@ -54,9 +56,9 @@ pub struct Planned {
     /// Of what it delivers.
     pub digest: Digest,
     /// Why it keeps what it runs in all its clusters.
-    pub holds: Vec<String>,
+    pub holds: Findings,
     /// Why single clusters or releases do, while the rest is delivered.
-    pub partial_holds: Vec<String>,
+    pub partial_holds: Findings,
     /// Set if it is suspended in all directories that have it.
     pub suspended_by: Option<String>,
     /// The directories of its clusters.
@@ -69,8 +71,8 @@ pub struct Planned {
 
 impl Planned {
     /// Returns the holds of the application and of its parts.
-    pub fn problems(&self) -> Vec<String> {
-        [&self.holds[..], &self.partial_holds].concat()
+    pub fn problems(&self) -> Findings {
+        [&self.holds, &self.partial_holds].into_iter().cloned().collect()
     }
 
     /// Returns whether its Source has the planned path and clusters.
@@ -89,7 +91,7 @@ pub struct Applications {
     /// The Sources that have nothing left in any cluster.
     pub finished: Vec<Arc<Value>>,
     /// Why clusters have no directory that can be read.
-    pub problems: Vec<String>,
+    pub problems: Findings,
     /// See [`default_project::definers`].
     definers: Vec<String>,
     pub(super) chart_owners: releases::Owners,
@@ -122,19 +124,21 @@ impl Applications {
                 .and_then(|it| Ok(expansion.variant(it.expand(cluster)?, cluster)));
             by_directory.entry(directory).or_default().push(cluster);
         }
-        let (mut names, mut problems) = (BTreeSet::from_iter(live.keys()), Vec::new());
+        let (mut names, mut problems) = (BTreeSet::from_iter(live.keys()), Findings::default());
         for (directory, clusters) in &by_directory {
             let cluster = meta::name(clusters[0]);
             match directory.as_ref().map(|it| (it, expansion.directories.get(it))) {
                 Ok((_, Some(Ok(tree)))) => names.extend(tree.keys()),
                 Ok((_, Some(Err(problem)))) if Source::view(root).spec().format() == SourceFormat::Argocd => {
-                    add_new(&mut problems, std::slice::from_ref(problem))
+                    problems.add(problem.clone())
                 }
-                Ok((name, Some(Err(problem)))) => problems.push(format!("directory {name}: {problem}")),
-                Ok((name, None)) => problems.push(format!(
+                Ok((name, Some(Err(problem)))) => {
+                    problems.add(problem.clone().within(format!("directory {name}")))
+                }
+                Ok((name, None)) => problems.add(format!(
                     "the directory {name} of cluster {cluster} does not exist"
                 )),
-                Err(problem) => problems.push(format!(
+                Err(problem) => problems.add(format!(
                     "spec.path names no directory for cluster {cluster}: {problem}"
                 )),
             }
@@ -170,6 +174,12 @@ impl Applications {
         all
     }
 
+    /// Returns its problems, and the holds of each application under its name.
+    pub fn findings(&self) -> Findings {
+        let holds = self.planned.iter().map(|(name, it)| it.problems().within(name));
+        [self.problems.clone()].into_iter().chain(holds).collect()
+    }
+
     pub(crate) fn is_argocd(&self) -> bool {
         Source::view(&self.root).spec().format() == SourceFormat::Argocd
     }
@@ -177,7 +187,7 @@ impl Applications {
     /// `ancestors` are those that it had when it was last defined.
     pub(super) fn presence(&self, directory: &str, name: &str, ancestors: &[String]) -> Presence<'_> {
         let Some(Ok(tree)) = self.expansion.directories.get(directory) else {
-            return Presence::Unknown(format!("the root cannot read its directory {directory}"));
+            return Presence::Unknown(format!("the root cannot read its directory {directory}").into());
         };
         if let Some(found) = tree.get(name) {
             let instance = self
@@ -186,29 +196,36 @@ impl Applications {
                 .filter(|_| found.holds.is_empty());
             return instance
                 .and_then(|it| default_project::hold(it, &self.definers))
-                .map_or(Presence::Defined(found), Presence::Unknown);
+                .map_or(Presence::Defined(found), |it| Presence::Unknown(it.into()));
         }
         let mut ancestors = ancestors
             .iter()
             .filter_map(|it| self.expansion.parents(directory)?.get(it));
         match ancestors.find(|it| !it.is_read || it.suspended_by.is_some()) {
-            Some(empty) if self.is_argocd() && empty.holds.is_empty() => Presence::Unknown(format!(
-                "{} {} yields nothing, which deletes nothing; if that is intended, delete this Source",
-                meta::kind(&empty.definition),
-                empty.id()
-            )),
-            Some(held) => Presence::Unknown(format!(
-                "{} {}, which defines it, is held or suspended",
-                meta::kind(&held.definition),
-                held.id()
-            )),
+            Some(empty) if self.is_argocd() && empty.holds.is_empty() => Presence::Unknown(
+                format!(
+                    "{} {} yields nothing, which deletes nothing",
+                    meta::kind(&empty.definition),
+                    empty.id()
+                )
+                .remedy(DELETE_SOURCE),
+            ),
+            Some(held) => Presence::Unknown(
+                format!(
+                    "{} {}, which defines it, is held or suspended",
+                    meta::kind(&held.definition),
+                    held.id()
+                )
+                .into(),
+            ),
             None if !self.is_argocd()
                 && tree.len() == 1
                 && tree.values().all(|it| it.content.parts.len() <= 1) =>
             {
-                Presence::Unknown(format!(
-                    "the directory {directory} has lost all its definitions, which deletes nothing; if that is intended, delete this Source"
-                ))
+                Presence::Unknown(
+                    format!("the directory {directory} has lost all its definitions, which deletes nothing")
+                        .remedy(DELETE_SOURCE),
+                )
             }
             None => Presence::Absent,
         }
@@ -307,7 +324,7 @@ impl Applications {
             && !view.status().revision().correction().is_present()
             && view.status().revision().rendered_digest() == self.digest(name, &stored.ancestors).to_string();
         let (mut selected, mut defined, mut unknown, mut directories) =
-            (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
+            (Vec::new(), Vec::new(), Findings::default(), BTreeSet::new());
         let variants = BTreeMap::from_iter(self.variants(name));
         let (mut is_leaving, mut may_deliver) = (false, false);
         for (directory, clusters) in clusters {
@@ -327,7 +344,7 @@ impl Applications {
                 {
                     own.clear()
                 }
-                Some(Presence::Unknown(reason)) if !own.is_empty() => add_new(&mut unknown, &[reason]),
+                Some(Presence::Unknown(reason)) if !own.is_empty() => unknown.add(reason),
                 Some(Presence::Absent | Presence::Unknown(_)) | None => {}
             }
             directories.extend(directory.iter().filter(|_| !own.is_empty()).cloned());
@@ -344,13 +361,13 @@ impl Applications {
         );
         let definition = record::update(meta::name(&self.root), stored, &own, is_settled, &self.expansion);
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
-        let (mut holds, mut partial_holds) = (unknown, Vec::new());
+        let (mut holds, mut partial_holds) = (unknown, Findings::default());
         for application in &active {
-            add_new(&mut holds, &application.holds);
-            add_new(&mut partial_holds, &application.release_holds);
+            holds.add(application.holds.clone());
+            partial_holds.add(application.release_holds.clone());
         }
         if may_deliver {
-            partial_holds.splice(..0, std::mem::take(&mut holds));
+            partial_holds = [std::mem::take(&mut holds), partial_holds].into_iter().collect();
         }
         let requirements = active
             .iter()

@@ -8,7 +8,10 @@ use std::sync::{Arc, Mutex};
 use adoption::argocd::{self, Instance, Translation};
 use adoption::flux;
 use adoption::parents::Record;
-use adoption::{Application, Built, Fingerprint, Id, Inputs, Interner, Object, Request, Tree};
+use adoption::{
+    Application, Built, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner, Object, Request,
+    Tree,
+};
 use clock::MutexExt as _;
 use distribution::cluster_path::ClusterPath;
 use distribution::status::validate_health_checks;
@@ -33,7 +36,7 @@ const CONCURRENT_BUILDS: usize = 4;
 #[derive(Default)]
 pub struct Expansion {
     /// All that the root's path can name, so that a cluster that joins changes no application. For Argo CD, each cluster's name.
-    pub directories: BTreeMap<String, Result<Tree, String>>,
+    pub directories: BTreeMap<String, Result<Tree, Findings>>,
     /// For those of `directories` that are built with some clusters' own copies, the IDs of these clusters.
     pub(super) clusters: BTreeMap<String, BTreeSet<String>>,
     /// For Argo CD: each cluster's instance by its name, or the central one with an empty name. Their trees are in `directories`.
@@ -73,7 +76,7 @@ impl Expansion {
         &mut self,
         name: &str,
         instance: Option<&Instance>,
-        mut result: Result<Translation, String>,
+        mut result: Result<Translation, Findings>,
     ) {
         for cluster in instance.map_or(vec![name], |it| it.clusters.iter().map(|it| &*it.name).collect()) {
             let tree = result
@@ -103,7 +106,7 @@ impl Expansion {
     }
 }
 
-type Results = BTreeMap<Fingerprint, Result<Outcome, String>>;
+type Results = BTreeMap<Fingerprint, Result<Outcome, Findings>>;
 type Requests = BTreeMap<Fingerprint, Arc<Request>>;
 
 /// Expands the commits of one root. It keeps each build for as long as a definition asks for it.
@@ -130,7 +133,7 @@ struct Directory<'a> {
 }
 
 impl Inputs for Directory<'_> {
-    fn built(&self, key: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, String>> {
+    fn built(&self, key: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, Findings>> {
         let Some(result) = self.results.get(&key) else {
             self.lacking.borrow_mut().insert(key, Arc::clone(request));
             return None;
@@ -139,7 +142,7 @@ impl Inputs for Directory<'_> {
             result
                 .as_ref()
                 .map(|it| Arc::clone(&it.built))
-                .map_err(String::clone),
+                .map_err(Findings::clone),
         )
     }
 
@@ -154,16 +157,13 @@ impl Inputs for Directory<'_> {
 }
 
 /// Returns all directories that a root's path can name.
-fn directories(root: &Value, repo: &Files) -> Result<Vec<String>, String> {
+fn directories(root: &Value, repo: &Files) -> Result<Vec<String>, Finding> {
     let settings = Settings::of(root);
-    let path = ClusterPath::parse(settings.path()).map_err(|it| format!("spec.path: {it}"))?;
+    let path = ClusterPath::parse(settings.path()).at("spec.path")?;
     let mut names = matches(repo, &repo.root, &path)?;
     names.retain(|it| repo.is_dir(&repo.root.join(it)));
     if names.is_empty() {
-        return Err(format!(
-            "{}: it matches no directory of the repository",
-            settings.path()
-        ));
+        return Err("it matches no directory of the repository".in_file(settings.path()));
     }
     Ok(Vec::from_iter(names))
 }
@@ -173,7 +173,7 @@ fn hold_invalid_rules(mut tree: Tree) -> Tree {
     for application in tree.values_mut().filter(|it| !it.health_checks.is_empty()) {
         if let Err(problem) = validate_health_checks(&json!(application.health_checks).to_string()) {
             application.health_checks.clear();
-            application.hold(&format!("spec.healthCheckExprs: {problem}"));
+            application.hold(problem.at("spec.healthCheckExprs"));
         }
     }
     tree
@@ -196,7 +196,7 @@ impl Expander {
         context: &Context,
         copies: &Copies,
         records: &Records,
-    ) -> Result<Expansion, String> {
+    ) -> Result<Expansion, Finding> {
         let (reference, has_read_records) = (&*target.reference, &AtomicBool::new(false));
         let is_argocd = Source::view(root).spec().format() == SourceFormat::Argocd;
         let instances = if is_argocd {
@@ -237,7 +237,7 @@ impl Expander {
                     };
                     if let Some(instance) = instances.get(&name).map(Result::as_ref) {
                         let result = instance
-                            .map_err(String::clone)
+                            .map_err(|it| it.clone().into())
                             .and_then(|it| self.argocd.translate(root, reference, it, &inputs));
                         all.add_instance(&name, instance.ok(), result);
                     } else {
@@ -306,7 +306,7 @@ impl Expander {
             if attempt.is_pending() {
                 pending.push(attempt);
             } else {
-                self.results.insert(key, result.map_err(|it| it.to_string()));
+                self.results.insert(key, result);
             }
         }
         pending

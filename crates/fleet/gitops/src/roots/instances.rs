@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use adoption::Interner;
 use adoption::argocd::{Cluster, Instance};
+use adoption::{Describe as _, Finding, Interner};
 use distribution::cluster_path::ClusterPath;
 use distribution::variants::Parameters;
 use fleet_api::sources::Source;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub(super) fn of(
     root: &Value,
     clusters: &[Arc<Value>],
-) -> Result<BTreeMap<String, Result<Instance, String>>, String> {
+) -> Result<BTreeMap<String, Result<Instance, Finding>>, Finding> {
     let (spec, mut interner) = (Source::view(root).spec(), Interner::default());
     let written = Vec::from_iter(
         [spec.path().unwrap_or_default().trim_matches('/')]
@@ -25,7 +25,7 @@ pub(super) fn of(
         .iter()
         .map(|it| ClusterPath::parse(it))
         .collect::<Result<_, _>>()
-        .map_err(|it| format!("spec.path or spec.valuesFiles: {it}"))?;
+        .at("spec.path or spec.valuesFiles")?;
     let mut seen = BTreeMap::new();
     for cluster in clusters {
         let settings = Parameters {
@@ -38,7 +38,7 @@ pub(super) fn of(
         capabilities.iter_mut().for_each(|it| interner.share(it));
         let own = Cluster::new(cluster, capabilities);
         if let Some((other, _)) = seen.insert(own.name.clone(), (own, cluster)) {
-            return Err(format!("two of its clusters have the name {}", other.name));
+            return Err(format!("two of its clusters have the name {}", other.name).into());
         }
     }
     let instance = |cluster: &Value, clusters| {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use adoption::Object;
+use adoption::{Finding, Object};
 use application::source::Directory;
 use distribution::directories::{self, Directories};
 use distribution::variants::without_copies;
@@ -133,7 +133,7 @@ pub(super) fn released(
 /// Fails if a directory with a held release loses an object. That may have moved into the release, or be the release itself
 /// under a misspelt name.
 pub(super) fn check_drops<'a>(
-    hold: &str,
+    hold: &Finding,
     own: impl Iterator<Item = &'a Value>,
     stored: &Directories,
     directory: &str,

@@ -169,7 +169,7 @@ async fn a_bad_definition_holds_only_its_application_and_names_its_file() {
                 ("again", ks("x", "")),
             ])
             .await;
-        let holds = all.planned["r.x"].holds.concat();
+        let holds = all.planned["r.x"].holds.to_string();
         assert_eq!(held(&all), expected, "{holds}");
         assert!(
             holds.contains(message) && holds.contains("c/a/all.yaml: line "),
@@ -239,7 +239,9 @@ async fn the_flags_of_flux_apply_and_its_controllers_are_not_delivered() {
         .plan(&[("c/a", ks("flux", "path: flux")), ("flux", controller)])
         .await;
     assert!(
-        all.problems[0].ends_with(r#"spec.flux to {"defaultServiceAccount":"tenant"}"#),
+        all.problems[0]
+            .to_string()
+            .ends_with(r#"spec.flux to {"defaultServiceAccount":"tenant"}"#),
         "{:?}",
         all.problems
     );
@@ -470,7 +472,7 @@ async fn tenants_result(platform: &str, tenant: &str) -> String {
             ),
         ])
         .await;
-    let holds = String::from_iter(all.planned.values().flat_map(|it| it.problems()));
+    let holds = String::from_iter(all.planned.values().map(|it| it.problems().to_string()));
     let releases = all.parts("r.shop.team").into_iter().flat_map(|it| &it.objects);
     let uses_helper = releases
         .filter(|it| fleet_api::releases::is_translated(it) && !fleet_api::releases::is_stopped(it))

@@ -194,13 +194,13 @@ impl Applications {
             fails_wave: true,
         };
         let (is_kept, release_hold) = match self.presence(directory, name, &definition.ancestors) {
-            Presence::Unknown(reason) => return Err(failure(reason)),
+            Presence::Unknown(reason) => return Err(failure(reason.to_string())),
             Presence::Absent => (is_orphaned(name, definition, directory, &self.expansion), None),
             Presence::Defined(application) => {
                 if let Some(suspended) = &application.suspended_by {
                     return Err(format!("{suspended} is suspended").into());
                 } else if let Some(hold) = application.holds.first() {
-                    return Err(failure(hold.clone()));
+                    return Err(failure(hold.to_string()));
                 }
                 for part in &application.content.parts {
                     for object in &part.objects {

@@ -10,7 +10,7 @@ use crate::{Built, Fingerprint, Id, Inputs, Request};
 pub(in crate::argocd) struct Files<'a>(pub(in crate::argocd) &'a Value);
 
 impl Inputs for Files<'_> {
-    fn built(&self, _: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, String>> {
+    fn built(&self, _: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, crate::Findings>> {
         let under = |directory: &str| {
             Vec::from_iter(
                 entries(self.0)
@@ -44,7 +44,7 @@ impl Inputs for Files<'_> {
 
 /// An expected string is a part of the error.
 pub(in crate::argocd) fn check(case: &Value, found: Result<Value, Stop>, expected: &Value) {
-    match (found.map_err(Stop::message), expected.as_str()) {
+    match (found.map_err(|it| it.findings().to_string()), expected.as_str()) {
         (Err(found), Some(part)) => assert!(found.contains(part), "{case}: {found}"),
         (found, _) => assert_eq!(found.as_ref(), Ok(expected), "{case}"),
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::flux::inventory::is_tenants;
 use crate::flux::repository;
 use crate::scope::{Scope, Stop};
-use crate::{Id, Part};
+use crate::{Describe as _, Finding, Id, Part};
 
 const CHART_LAYER: &str = "application/vnd.cncf.helm.chart.content.v1.tar+gzip";
 
@@ -34,14 +34,12 @@ pub(super) fn locate(
         &definition["spec"]["chart"]["spec"],
         &definition["spec"]["chartRef"],
     ) {
-        (spec @ Value::Object(_), Value::Null) => locator
-            .by_spec(spec, definition)
-            .map_err(|it| it.at("spec.chart.spec")),
-        (Value::Null, reference @ Value::Object(_)) => locator
-            .by_reference(reference, definition)
-            .map_err(|it| it.at("spec.chartRef")),
-        _ => Err("spec: exactly one of chart.spec and chartRef must be set"
-            .to_owned()
+        (spec @ Value::Object(_), Value::Null) => locator.by_spec(spec, definition).at("spec.chart.spec"),
+        (Value::Null, reference @ Value::Object(_)) => {
+            locator.by_reference(reference, definition).at("spec.chartRef")
+        }
+        _ => Err("exactly one of chart.spec and chartRef must be set"
+            .at("spec")
             .into()),
     }
 }
@@ -53,10 +51,6 @@ struct Locator<'a> {
     release: &'a mut Release,
 }
 
-fn about(object: &Value) -> impl Fn(Stop) -> Stop {
-    |it| it.at(&Feed::from_object(object).to_string())
-}
-
 impl Locator<'_> {
     fn by_reference(&mut self, reference: &Value, holder: &Value) -> Result<Value, Stop> {
         if reference["kind"] == "ExternalArtifact" {
@@ -66,10 +60,10 @@ impl Locator<'_> {
         let located = match meta::kind(&source) {
             "HelmChart" => self.by_spec(&source["spec"], &source),
             _ => oci_chart(&source["spec"])
-                .map_err(Stop::Hold)
+                .map_err(Stop::from)
                 .and_then(|it| self.with_access(it, &source)),
         };
-        located.map_err(about(&source))
+        located.of(&source)
     }
 
     /// `spec` is that of one of Flux's HelmCharts.
@@ -100,7 +94,7 @@ impl Locator<'_> {
             .filter(|it| !it.is_empty())
             .unwrap_or("*");
         let located = json!({"repo": text(&source["spec"]["url"]).trim_end_matches('/'), "chart": spec["chart"], "version": version});
-        self.with_access(located, &source).map_err(about(&source))
+        self.with_access(located, &source).of(&source)
     }
 
     /// Adds how the repository is reached.
@@ -110,18 +104,17 @@ impl Locator<'_> {
             Some(("oci", _)) if spec["insecure"] == true => located["plainHTTP"] = json!(true),
             Some(("oci" | "http" | "https", _)) => {}
             _ => {
-                return Err("spec.url: it must start with http://, https:// or oci://"
-                    .to_owned()
+                return Err("it must start with http://, https:// or oci://"
+                    .at("spec.url")
                     .into());
             }
         }
         let [login, certificate] = ["secretRef", "certSecretRef"].map(|it| spec[it]["name"].as_str());
         if login.zip(certificate).is_some_and(|(a, b)| a != b) {
-            return Err(
-                "spec.certSecretRef: a chart has only one pull secret; name the same Secret as secretRef"
-                    .to_owned()
-                    .into(),
-            );
+            return Err("a chart has only one pull secret"
+                .remedy("name the same Secret as secretRef")
+                .at("spec.certSecretRef")
+                .into());
         }
         if let Some(name) = login.or(certificate) {
             let secret = self.scope.credentials(&Id::new(meta::namespace(source), name))?;
@@ -129,10 +122,9 @@ impl Locator<'_> {
                 .iter()
                 .find(|it| secret["data"].get(it).is_some())
             {
-                return Err(format!(
-                    "the key {key} of Secret {name} is not supported; a pull secret has a login and ca.crt"
-                )
-                .into());
+                return Err(format!("the key {key} of Secret {name} is not supported")
+                    .remedy("a pull secret has a login and ca.crt")
+                    .into());
             }
             located["chartPullSecret"] = json!({"name": meta::name(&secret)});
         }
@@ -142,10 +134,12 @@ impl Locator<'_> {
             .filter(|it| *it != "generic" && login.is_none())
         {
             if self.release.has_tenant_registry {
-                return Err(format!(
-                    "spec.provider: {provider}: a tenant does not get the controllers' cloud identity; use secretRef, or let the platform define this repository"
-                )
-                .into());
+                return Err(
+                    format!("{provider}: a tenant does not get the controllers' cloud identity")
+                        .remedy("use secretRef, or let the platform define this repository")
+                        .at("spec.provider")
+                        .into(),
+                );
             }
             let title = Feed::from_object(source);
             self.part.warnings.push(format!("{title}: spec.provider: {provider}: the controllers need a --credential-helper for this registry"));
@@ -155,29 +149,28 @@ impl Locator<'_> {
 }
 
 /// Reads the spec of an OCIRepository.
-fn oci_chart(spec: &Value) -> Result<Value, String> {
+fn oci_chart(spec: &Value) -> Result<Value, Finding> {
     let url = text(&spec["url"]).trim_end_matches('/');
     let (repo, chart) = url
         .rsplit_once('/')
         .filter(|it| it.0.starts_with("oci://"))
-        .ok_or("spec.url: it must be oci://HOST/PATH")?;
+        .ok_or("it must be oci://HOST/PATH")
+        .at("spec.url")?;
     if let Some(layer) = spec["layerSelector"]["mediaType"]
         .as_str()
         .filter(|it| *it != CHART_LAYER)
     {
-        return Err(format!(
-            "spec.layerSelector.mediaType: {layer:?}: a chart must be pushed with Helm"
-        ));
+        return Err(format!("{layer:?}: a chart must be pushed with Helm").at("spec.layerSelector.mediaType"));
     } else if !spec["ignore"].is_null() && spec["layerSelector"]["operation"] != "copy" {
-        return Err("spec.ignore: a chart is installed with all its files".to_owned());
+        return Err("a chart is installed with all its files".at("spec.ignore"));
     }
     let (chart, version) = match ["digest", "semver", "tag"].map(|it| text(&spec["ref"][it])) {
         // A tag cannot contain a plus sign.
         ["", "", tag] if is_exact(&tag.replace('_', "+")) => (chart.to_owned(), tag.replace('_', "+")),
         ["", "", tag] => {
-            return Err(format!(
-                "spec.ref.tag: {tag:?}: it must be a version of the chart; or set ref.semver or ref.digest"
-            ));
+            return Err(format!("{tag:?}: it must be a version of the chart")
+                .remedy("or set ref.semver or ref.digest")
+                .at("spec.ref.tag"));
         }
         ["", range, _] => {
             return Ok(json!({"repo": repo, "chart": chart, "version": range, "prefixedTags": true}));

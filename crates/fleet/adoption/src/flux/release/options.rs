@@ -7,8 +7,10 @@ use machinery::json::{entries, items, strings, text};
 use machinery::{duration, meta};
 use serde_json::{Value, json};
 
+use crate::{Describe as _, Finding};
+
 /// Returns the options that all operations have.
-fn common(spec: &Value, operation: &str) -> Result<Value, String> {
+fn common(spec: &Value, operation: &str) -> Result<Value, Finding> {
     let own = &spec[operation];
     let (field, timeout) = match own["timeout"].as_str() {
         Some(timeout) => (format!("{operation}.timeout"), timeout),
@@ -17,8 +19,9 @@ fn common(spec: &Value, operation: &str) -> Result<Value, String> {
     let seconds = duration::parse(timeout)
         .and_then(|it| i32::try_from(it.as_secs()).ok())
         .filter(|it| *it >= 0);
-    let seconds =
-        seconds.ok_or_else(|| format!("spec.{field}: {timeout:?}: it must be a duration, such as 5m"))?;
+    let seconds = seconds.ok_or_else(|| {
+        format!("{timeout:?}: it must be a duration, such as 5m").at(format!("spec.{field}"))
+    })?;
     let [no_wait, no_jobs, no_hooks] =
         ["disableWait", "disableWaitForJobs", "disableHooks"].map(|it| own[it] == true);
     Ok(json!({"timeoutSeconds": seconds, "wait": !no_wait, "waitForJob": !no_jobs, "disableHooks": no_hooks}))
@@ -50,7 +53,7 @@ fn remediation(spec: &Value, operation: &str) -> Option<Remediation> {
 }
 
 /// Gives the HelmChart the tests of a definition, if they are enabled.
-pub(super) fn add_tests(spec: &Value, chart: &mut Value, release: &mut Release) -> Result<(), String> {
+pub(super) fn add_tests(spec: &Value, chart: &mut Value, release: &mut Release) -> Result<(), Finding> {
     let test = &spec["test"];
     if test["enable"] != true {
         return Ok(());
@@ -76,7 +79,7 @@ pub(super) fn add(
     spec: &Value,
     chart: &mut Value,
     release: &mut Release,
-) -> Result<Vec<&'static str>, String> {
+) -> Result<Vec<&'static str>, Finding> {
     let (install, upgrade) = (&spec["install"], &spec["upgrade"]);
     let [creates_namespace, replaces] = ["createNamespace", "replace"].map(|it| install[it] == true);
     // Flux documents Skip as the default of an upgrade, but its controller has Create.
@@ -148,7 +151,7 @@ pub(super) fn add(
     Ok(warnings.iter().filter(|it| it.0).map(|it| it.1).collect())
 }
 
-fn add_drift(drift: &Value, chart: &mut Value) -> Result<(), String> {
+fn add_drift(drift: &Value, chart: &mut Value) -> Result<(), Finding> {
     let policy = match text(&drift["mode"]) {
         "enabled" => "repair",
         "warn" => "report",
@@ -164,9 +167,8 @@ fn add_drift(drift: &Value, chart: &mut Value) -> Result<(), String> {
         .iter()
         .find(|it| !it.starts_with('/') || it.contains([',', ' ']))
     {
-        return Err(format!(
-            "spec.driftDetection.ignore: {path:?}: it must name a field, such as /spec/replicas"
-        ));
+        return Err(format!("{path:?}: it must name a field, such as /spec/replicas")
+            .at("spec.driftDetection.ignore"));
     } else if !paths.is_empty() {
         meta::set_annotation(chart, IGNORE_FIELDS, &paths.join(","));
     }

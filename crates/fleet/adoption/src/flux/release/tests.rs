@@ -23,7 +23,7 @@ const DELIVERED: &str = r#"
 struct NoInputs;
 
 impl Inputs for NoInputs {
-    fn built(&self, _: Fingerprint, _: &Arc<Request>) -> Option<Result<Arc<Built>, String>> {
+    fn built(&self, _: Fingerprint, _: &Arc<Request>) -> Option<Result<Arc<Built>, crate::Findings>> {
         None
     }
 
@@ -209,6 +209,7 @@ fn a_hold_names_its_field_and_no_value_of_a_secret() {
         let Err(Stop::Hold(message) | Stop::Missing(message)) = chart(changes) else {
             panic!("{changes} does not hold")
         };
+        let message = message.to_string();
         assert!(
             message.contains(expected) && !message.contains("hidden"),
             "{message}"

@@ -8,8 +8,8 @@ use machinery::json::{items, text};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::Id;
 use crate::scope::{Scope, Stop};
+use crate::{Describe as _, Id};
 
 /// The values of an application's releases must fit in one Description.
 const MAX_BYTES: usize = 700 << 10;
@@ -46,7 +46,9 @@ pub(super) fn add(
     release: &mut Release,
 ) -> Result<Vec<String>, Stop> {
     let [inline, references] = ["values", "valuesFrom"].map(|it| &definition["spec"][it]);
-    let top = as_map(inline.clone()).ok_or_else(|| "spec.values: it must be a map".to_owned())?;
+    let top = as_map(inline.clone())
+        .ok_or("it must be a map")
+        .at("spec.values")?;
     let (mut all, mut warnings) = (
         Layered {
             layers: Vec::new(),
@@ -88,11 +90,11 @@ pub(super) fn add(
         (all.clone().without_secrets().join(), all.join())
     };
     if complete.to_string().len() > MAX_BYTES {
-        return Err(format!(
-            "spec.values: with valuesFrom, they are larger than {} KiB",
-            MAX_BYTES >> 10
-        )
-        .into());
+        return Err(
+            format!("with valuesFrom, they are larger than {} KiB", MAX_BYTES >> 10)
+                .at("spec.values")
+                .into(),
+        );
     }
     chart[VALUES] = public;
     if !sources.is_empty() {

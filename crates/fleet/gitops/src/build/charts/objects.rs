@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use adoption::Describe as _;
 use application::source::Directory;
 use distribution::variants::{self, Parameters, Settings};
 use fleet_api::annotations::KEEP;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use super::annotations::inherit;
 use super::render::{self, Chart, Failure, Library, Renderer};
 use crate::build::per_cluster::{Built, CONCURRENT_BUILDS, Collector, directories};
-use crate::build::{Problems, Reader, marks};
+use crate::build::{Findings, Reader, marks};
 
 /// A variant to build.
 struct Variant<'a> {
@@ -33,7 +34,7 @@ struct Variant<'a> {
 /// # Errors
 /// If a chart fails for all clusters with equal values. Otherwise only those for which it fails are held, so that no cluster
 /// can stop the others by what it reports.
-pub(crate) async fn expand(reader: &Reader<'_>, build: Directory) -> Result<Directory, Problems> {
+pub(crate) async fn expand(reader: &Reader<'_>, build: Directory) -> Result<Directory, Findings> {
     let (library, built) = (
         Library::new(build.archives.clone()).await?,
         directories(reader, &build)?,
@@ -84,7 +85,7 @@ pub(crate) async fn expand(reader: &Reader<'_>, build: Directory) -> Result<Dire
             }
         }
     }
-    let mut problems = Problems::default();
+    let mut problems = Findings::default();
     failed
         .into_iter()
         .filter(|it| !working.contains(it.0))
@@ -136,8 +137,8 @@ fn variants_of<'a>(
 }
 
 /// Refuses the fields of a chart's Overrides that are resolved only after the build.
-fn check_overrides(chart: &Chart<'_>) -> Result<(), Problems> {
-    let mut problems = Problems::default();
+fn check_overrides(chart: &Chart<'_>) -> Result<(), Findings> {
+    let mut problems = Findings::default();
     for object in &chart.overrides {
         let (feed, spec) = (Feed::from_object(object), Override::view(object).spec());
         for (field, is_set, advice) in [
@@ -153,10 +154,11 @@ fn check_overrides(chart: &Chart<'_>) -> Result<(), Problems> {
             ),
         ] {
             if is_set {
-                problems.add(Problems::of_object(
-                    feed.clone(),
-                    format!("{feed}: spec.{field} is not supported with chartMode: objects; {advice}"),
-                ));
+                problems.add(
+                    format!("spec.{field} is not supported with chartMode: objects")
+                        .remedy(advice)
+                        .of_feed(&feed),
+                );
             }
         }
     }
@@ -189,7 +191,7 @@ impl Variant<'_> {
             skipped: self.directory.skipped.iter().copied().cloned().collect(),
             ..Directory::default()
         };
-        let mut problems = Problems::default();
+        let mut problems = Findings::default();
         for (chart, values) in self.charts.iter().zip(&self.settings.values) {
             problems.record(check_overrides(chart));
             all.warnings.extend(
@@ -253,8 +255,7 @@ impl Variant<'_> {
             }
         }
         let mut all = marks::translate(all, false).map_err(|it| output.locate(it))?;
-        inherit(chart.object, &mut all.objects)
-            .map_err(|it| Problems::of_object(chart.feed.clone(), format!("{}: {it}", chart.feed)))?;
+        inherit(chart.object, &mut all.objects).map_err(|it| Findings::from(it.of_feed(&chart.feed)))?;
         Ok(all)
     }
 }

@@ -15,13 +15,13 @@ use serde_json::{Value, json};
 
 use super::render::{self, Chart, Library, Renderer};
 use crate::build::per_cluster::directories;
-use crate::build::{self, Problems, Reader, marks};
+use crate::build::{self, Findings, Reader, marks};
 
 /// How many values are tried that no cluster has yet.
 const MAX_POSSIBLE_VALUES: usize = 16;
 
 /// Adds the warnings about a build's charts. A directory fails if Helm would install an object that must not be delivered.
-pub(crate) async fn check(reader: &Reader<'_>, mut build: Directory) -> Result<Directory, Problems> {
+pub(crate) async fn check(reader: &Reader<'_>, mut build: Directory) -> Result<Directory, Findings> {
     let (library, mut results) = (Library::new(build.archives.clone()).await?, Vec::new());
     let renderer = Renderer {
         helm: &reader.context.helm,
@@ -53,7 +53,7 @@ pub async fn check_charts(
     helm: &Helm,
     objects: &[Value],
     archives: &Archives,
-) -> Result<BTreeSet<String>, Problems> {
+) -> Result<BTreeSet<String>, Findings> {
     let renderer = Renderer {
         helm,
         source: &build::Settings::default(),
@@ -88,9 +88,9 @@ async fn check_directory(
     library: &Library,
     objects: &[&Value],
     clusters: &[Option<&Value>],
-) -> Result<BTreeSet<String>, Problems> {
+) -> Result<BTreeSet<String>, Findings> {
     let (charts, parameters) = render::find(objects, library, renderer.source.default_namespace());
-    let (mut warnings, mut problems) = (BTreeSet::new(), Problems::default());
+    let (mut warnings, mut problems) = (BTreeSet::new(), Findings::default());
     for (index, chart) in charts.iter().enumerate() {
         if !chart.may_have_marks {
             continue;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use adoption::Describe as _;
 use adoption::request::Rendering;
 use distribution::mask::Redactor;
 use distribution::overrides::scoped;
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::annotations::protect_generated;
 use super::{feeds, sanitize};
-use crate::build::{self, Problems};
+use crate::build::{self, Findings};
 use crate::tool;
 
 /// What a chart's output may depend on or contain, judging by words in its files. This only saves work.
@@ -109,13 +110,13 @@ pub(super) fn find<'a>(
 
 /// Why a chart was not rendered.
 pub(super) struct Failure {
-    pub(super) problems: Problems,
+    pub(super) problems: Findings,
     /// Whether Helm itself has failed, and not the chart.
     pub(super) is_transient: bool,
 }
 
-impl From<Problems> for Failure {
-    fn from(problems: Problems) -> Self {
+impl From<Findings> for Failure {
+    fn from(problems: Findings) -> Self {
         Self {
             problems,
             is_transient: false,
@@ -132,8 +133,8 @@ pub(super) struct Output {
 
 impl Output {
     /// Adds its template to each problem of an object.
-    pub(super) fn locate(&self, problems: Problems) -> Problems {
-        problems.locate_with(|it| self.templates.get(it).cloned())
+    pub(super) fn locate(&self, problems: Findings) -> Findings {
+        build::locations::locate(problems, |it| self.templates.get(it).cloned())
     }
 
     fn parse(text: &str, namespace: &str) -> Result<Self, String> {
@@ -184,7 +185,7 @@ impl Renderer<'_> {
             .map(meta::kind)
             .eq(second.iter().map(meta::kind))
         {
-            return Err(Problems::from(format!("{}: it renders other objects each time", chart.feed)).into());
+            return Err(Findings::from("it renders other objects each time".of_feed(&chart.feed)).into());
         }
         for (object, second) in output.objects.iter_mut().zip(&second) {
             let fields = generated::mark(object, second, inputs);
@@ -207,7 +208,7 @@ impl Renderer<'_> {
             let defaults = chart.archive.map(archive::default_values).unwrap_or_default();
             let redactor = Redactor::default().with_values(values, public);
             let problem = redactor.with_public_values(&defaults).apply(&problem);
-            Problems::of_object(chart.feed.clone(), format!("{}: {problem}", chart.feed))
+            Findings::from(problem.of_feed(&chart.feed))
         };
         let target = Target::from_release(chart.object).map_err(|it| failed(it.to_string()))?;
         let render = Render {

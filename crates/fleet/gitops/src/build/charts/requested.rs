@@ -1,7 +1,7 @@
 //! Renders a chart for an application of a root.
 
-use adoption::Built;
 use adoption::request::Rendering;
+use adoption::{Built, Describe as _};
 use distribution::variants::Settings;
 use fleet_api::apps::HELM_CHARTS;
 use fleet_api::feed::Feed;
@@ -10,14 +10,14 @@ use machinery::json::strings;
 use serde_json::{Value, json};
 
 use super::render::{Library, Renderer, find};
-use crate::build::{self, Problems};
+use crate::build::{self, Findings};
 
 /// Replaces a packed chart by its objects.
 pub(crate) async fn render_packed(
     mut built: Built,
     rendering: &Rendering,
     helm: &Helm,
-) -> Result<Built, Problems> {
+) -> Result<Built, Findings> {
     let Rendering {
         name,
         namespace,
@@ -50,10 +50,8 @@ pub(crate) async fn render_packed(
     let rendered = Renderer { helm, source }
         .render_twice(&charts[0], values, &settings, &json!([chart, **values]))
         .await;
-    let (output, warnings) = rendered.map_err(|it| {
-        it.problems
-            .map(|it| it.replace(&format!("{}: ", charts[0].feed), ""))
-    })?;
+    let (output, warnings) =
+        rendered.map_err(|it| it.problems.edit(|it| it.below(&charts[0].feed.to_string())))?;
     built.positions = output
         .objects
         .iter()

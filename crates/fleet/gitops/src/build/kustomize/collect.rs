@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
+use adoption::{Describe as _, Finding};
 use machinery::json::text;
 use serde_json::Value;
 
@@ -11,9 +12,10 @@ use super::fields::{self, Role};
 use super::patches::{self, Patch};
 use super::remote::{Base, is_http};
 use super::{FILE_NAMES, MAX_INPUT_BYTES, Stage, too_large};
+use crate::build::Findings;
 use crate::build::files::Files;
+use crate::build::locations::position;
 use crate::build::parse;
-use crate::build::problems::{Problems, position};
 use crate::fetch::refs::HEADS;
 use crate::remotes::Address;
 
@@ -31,7 +33,7 @@ pub(super) struct Scope {
 
 impl Scope {
     /// Joins paths as kustomize does: `..` removes the name before it, even that of a link.
-    pub(super) fn join(&self, entry: impl AsRef<Path>) -> Result<PathBuf, String> {
+    pub(super) fn join(&self, entry: impl AsRef<Path>) -> Result<PathBuf, Finding> {
         let mut path = self.directory.clone();
         for component in entry.as_ref().components() {
             match component {
@@ -39,10 +41,7 @@ impl Scope {
                 Component::Normal(name) => path.push(name),
                 Component::ParentDir if path != self.repo.root => drop(path.pop()),
                 Component::ParentDir | Component::RootDir | Component::Prefix(_) => {
-                    return Err(format!(
-                        "{}: not found in the repository",
-                        entry.as_ref().display()
-                    ));
+                    return Err("not found in the repository".in_file(entry.as_ref().display()));
                 }
             }
         }
@@ -75,16 +74,16 @@ pub(super) struct Collector {
     seen: BTreeSet<(PathBuf, PathBuf)>,
     /// The kustomizations and plugin configurations as they were checked, and whether that has changed them.
     checked: BTreeMap<PathBuf, (String, bool)>,
-    /// The first field that may name a file in a way that is not known.
-    unknown: Option<String>,
-    problems: Problems,
+    /// About the first field that may name a file in a way that is not known.
+    unknown: Option<Finding>,
+    problems: Findings,
     /// What stands in for the first kustomization, until that is read.
     replacement: Option<Value>,
 }
 
 impl Stage {
     /// Checks the kustomization of a resolved directory, and all that it includes.
-    pub(crate) fn collect(repo: &Files, directory: &Path) -> Result<Self, Problems> {
+    pub(crate) fn collect(repo: &Files, directory: &Path) -> Result<Self, Findings> {
         Self::collect_as(repo, directory, None)
     }
 
@@ -93,7 +92,7 @@ impl Stage {
         repo: &Files,
         directory: &Path,
         replacement: Option<Value>,
-    ) -> Result<Self, Problems> {
+    ) -> Result<Self, Findings> {
         let mut collector = Collector {
             replacement,
             ..Collector::default()
@@ -115,10 +114,8 @@ impl Stage {
             ..
         } = collector;
         problems.record(result);
-        if let Some(field) = unknown.filter(|_| stage.is_unrestricted) {
-            problems.add(format!(
-                "{field}: this field is not known, so no file outside a kustomization's directory may be used"
-            ));
+        if let Some(finding) = unknown.filter(|_| stage.is_unrestricted) {
+            problems.add(finding);
         }
         problems.record(stage.check_chart_files());
         let rename = |text: String, it: &Scope| {
@@ -128,7 +125,7 @@ impl Stage {
             if !repo.remotes.attempt.is_pending() {
                 all.add(stage.syntax_errors());
             }
-            all.map(|it| repositories.values().fold(it.to_owned(), rename))
+            all.edit(|it| it.rename(|it| repositories.values().fold(it.to_owned(), rename)))
         })?;
         // Without its own checks, kustomize must not parse a document differently than it was checked.
         let replaced = checked
@@ -143,9 +140,9 @@ impl Stage {
 
 /// kustomize takes a document for a path if it cannot parse it, so it must not name a file outside either. None there has a
 /// name that ends a line.
-fn check_inline(scope: &Scope, entry: &str) -> Result<(), String> {
+fn check_inline(scope: &Scope, entry: &str) -> Result<(), Finding> {
     if is_http(entry) || !entry.ends_with('\n') && scope.join(entry).is_err() {
-        return Err("it could be read as a path outside the repository; move it into a file".to_owned());
+        return Err("it could be read as a path outside the repository".remedy("move it into a file"));
     }
     Ok(())
 }
@@ -156,7 +153,7 @@ impl Collector {
         self.stage.origins.len() - 1
     }
 
-    pub(super) fn add_file(&mut self, staged: PathBuf, content: Vec<u8>) -> Result<(), String> {
+    pub(super) fn add_file(&mut self, staged: PathBuf, content: Vec<u8>) -> Result<(), Finding> {
         if !self.stage.files.contains_key(&staged) {
             self.stage.bytes += content.len();
             if self.stage.bytes > MAX_INPUT_BYTES {
@@ -186,8 +183,8 @@ impl Collector {
         scope.staged(&current)
     }
 
-    fn kustomization(&mut self, scope: &Scope) -> Result<(), String> {
-        let failed = |problem: &str| Err(format!("{}: {problem}", scope.directory.display()));
+    fn kustomization(&mut self, scope: &Scope) -> Result<(), Finding> {
+        let failed = |it: Finding| Err(it.in_file(scope.directory.display()));
         let name = match Vec::from_iter(
             FILE_NAMES
                 .into_iter()
@@ -195,19 +192,19 @@ impl Collector {
         )[..]
         {
             _ if self.ancestors.contains(&scope.directory) => {
-                return failed("the kustomizations form a cycle");
+                return failed("the kustomizations form a cycle".into());
             }
             _ if self.ancestors.len() == MAX_DEPTH => {
-                return failed(&format!("more than {MAX_DEPTH} kustomizations are nested"));
+                return failed(format!("more than {MAX_DEPTH} kustomizations are nested").into());
             }
             [name] => name,
             [] if self.replacement.is_some() => FILE_NAMES[0],
             [] => {
                 let mut names = scope.repo.list(&scope.directory).into_iter().flatten();
                 let misnamed = names.find_map(|it| super::misnamed(it.as_ref()));
-                return failed(misnamed.as_deref().unwrap_or("it has no kustomization.yaml"));
+                return failed(misnamed.unwrap_or("it has no kustomization.yaml".into()));
             }
-            _ => return failed("it has several kustomization files"),
+            _ => return failed("it has several kustomization files".into()),
         };
         self.ancestors.push(scope.directory.clone());
         let result = self.configuration(scope, &mut name.to_owned());
@@ -216,7 +213,7 @@ impl Collector {
     }
 
     /// Adds the file of a kustomization or of plugins, with all that it names.
-    fn configuration(&mut self, scope: &Scope, entry: &mut String) -> Result<(), String> {
+    fn configuration(&mut self, scope: &Scope, entry: &mut String) -> Result<(), Finding> {
         let name = if is_http(entry) {
             Address::parse(entry)?.to_string().into()
         } else {
@@ -230,19 +227,19 @@ impl Collector {
                 .insert(staged, checked.clone())
                 .is_some_and(|it| it != checked)
             {
-                return Err(format!(
-                    "{}: it has a URL, and several kustomizations use it; copy it for each",
-                    name.display()
-                ));
+                return Err("it has a URL, and several kustomizations use it"
+                    .remedy("copy it for each")
+                    .in_file(name.display()));
             }
         }
         Ok(())
     }
 
     /// Adds what the documents of a file name. Returns them as kustomize must read them, and whether that is a change.
-    fn documents(&mut self, scope: &Scope, file: &Path, bytes: &[u8]) -> Result<(String, bool), String> {
-        let (in_file, mut warnings) = (|it: String| format!("{}: {it}", file.display()), Vec::new());
-        let written = application::documents(bytes, &mut |it| warnings.push(in_file(it))).map_err(in_file)?;
+    fn documents(&mut self, scope: &Scope, file: &Path, bytes: &[u8]) -> Result<(String, bool), Finding> {
+        let (in_file, mut warnings) = (|it: String| it.in_file(file.display()), Vec::new());
+        let written = application::documents(bytes, &mut |it| warnings.push(in_file(it).to_string()))
+            .map_err(in_file)?;
         let is_ambiguous = !warnings.is_empty();
         self.stage
             .warnings
@@ -252,17 +249,13 @@ impl Collector {
             .take()
             .map_or_else(|| written.clone(), |it| vec![it]);
         for (index, document) in documents.iter_mut().enumerate() {
-            let at = |path: &str| {
-                format!(
-                    "{}: {}",
-                    position(file, bytes, index, path),
-                    path.strip_prefix('.').unwrap_or("name")
-                )
+            let at = |path: &str, finding: Finding| {
+                finding
+                    .at(path.strip_prefix('.').unwrap_or("name"))
+                    .in_file(position(file, bytes, index, path))
             };
             self.patches(scope, file, document);
-            for (role, place) in
-                fields::references(document).map_err(|it| format!("{}: {}", at(&it.0.path), it.1))?
-            {
+            for (role, place) in fields::references(document).map_err(|it| at(&it.0.path, it.1.into()))? {
                 let Some(value) = document.pointer_mut(&place.pointer) else {
                     continue;
                 };
@@ -285,10 +278,11 @@ impl Collector {
                     (_, Value::String(entry)) => self.reference(scope, role, entry),
                     _ => Ok(()),
                 };
-                self.problems
-                    .record(result.map_err(|it| format!("{}: {it}", at(&place.path))));
+                self.problems.record(result.map_err(|it| at(&place.path, it)));
                 if role == Role::Unknown && self.unknown.is_none() {
-                    self.unknown = Some(at(&place.path));
+                    let cause =
+                        "this field is not known, so no file outside a kustomization's directory may be used";
+                    self.unknown = Some(at(&place.path, cause.into()));
                 }
             }
         }
@@ -326,7 +320,7 @@ impl Collector {
         self.file(scope, &mut entry.to_owned()).ok()
     }
 
-    fn reference(&mut self, scope: &Scope, role: Role, entry: &mut String) -> Result<(), String> {
+    fn reference(&mut self, scope: &Scope, role: Role, entry: &mut String) -> Result<(), Finding> {
         let is_inline = || {
             codec::yaml::parse(entry)
                 .is_ok_and(|all| all.first().is_some_and(|it| !text(&it["kind"]).is_empty()))
@@ -343,10 +337,10 @@ impl Collector {
             }
             // The error for a missing file would repeat the text, which may have secrets.
             Role::Patch | Role::Plugin if is_missing => {
-                Err("it is neither a file in the repository nor valid YAML with a kind".to_owned())
+                Err("it is neither a file in the repository nor valid YAML with a kind".into())
             }
             Role::Resource | Role::File if is_missing => {
-                Err("it must be the path of a file, not its content".to_owned())
+                Err("it must be the path of a file, not its content".into())
             }
             Role::Resource => self.resource(scope, entry),
             Role::Plugin => self.plugins(scope, entry),
@@ -356,10 +350,10 @@ impl Collector {
             }
             // Helm splits the argument there.
             Role::HelmValues if scope.join(&entry)?.to_string_lossy().contains([',', '"', '\n']) => {
-                Err(format!("{entry:?}: the path must have no comma or quote"))
+                Err(format!("{entry:?}: the path must have no comma or quote").into())
             }
             Role::Unknown if is_http(entry) => {
-                Err("this field is not known, so it must not have a URL".to_owned())
+                Err("this field is not known, so it must not have a URL".into())
             }
             Role::Unknown if !scope.join(&entry).is_ok_and(|it| scope.repo.is_file(&it)) => Ok(()),
             Role::File | Role::Patch | Role::HelmValues | Role::Unknown | Role::Chart => {
@@ -368,13 +362,13 @@ impl Collector {
         }
     }
 
-    fn plugins(&mut self, scope: &Scope, entry: &mut String) -> Result<(), String> {
+    fn plugins(&mut self, scope: &Scope, entry: &mut String) -> Result<(), Finding> {
         if self.ancestors.len() >= MAX_DEPTH {
-            return Err(format!("more than {MAX_DEPTH} kustomizations are nested"));
+            return Err(format!("more than {MAX_DEPTH} kustomizations are nested").into());
         } else if scope.repo.is_dir(&scope.join(&entry)?) {
-            return Err(format!(
-                "{entry}: plugins that a kustomization generates cannot be checked; list their files"
-            ));
+            return Err("plugins that a kustomization generates cannot be checked"
+                .remedy("list their files")
+                .in_file(entry));
         }
         self.ancestors.push(PathBuf::new());
         let result = self.configuration(scope, entry);
@@ -383,7 +377,7 @@ impl Collector {
     }
 
     /// Adds a file or a download, and returns its place in the stage.
-    fn file(&mut self, scope: &Scope, entry: &mut String) -> Result<PathBuf, String> {
+    fn file(&mut self, scope: &Scope, entry: &mut String) -> Result<PathBuf, Finding> {
         let (content, staged);
         if is_http(entry) {
             content = scope.repo.remotes.file(entry)?.to_vec();
@@ -403,7 +397,7 @@ impl Collector {
         self.add_file(staged.clone(), content).map(|()| staged)
     }
 
-    fn resource(&mut self, scope: &Scope, entry: &mut String) -> Result<(), String> {
+    fn resource(&mut self, scope: &Scope, entry: &mut String) -> Result<(), Finding> {
         let path = scope.join(&entry)?;
         if let Some(base) = Base::parse(entry).filter(|_| !scope.repo.is_file(&path)) {
             return self.remote_base(scope, &base, entry);
@@ -419,7 +413,7 @@ impl Collector {
         Ok(())
     }
 
-    fn remote_base(&mut self, scope: &Scope, base: &Base, entry: &mut String) -> Result<(), String> {
+    fn remote_base(&mut self, scope: &Scope, base: &Base, entry: &mut String) -> Result<(), Finding> {
         let remotes = &scope.repo.remotes;
         let (target, tree) = match remotes.repository(&base.url, &base.reference) {
             Ok(found) => found,

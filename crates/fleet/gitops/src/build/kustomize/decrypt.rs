@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use adoption::Describe as _;
 use distribution::mask::Redactor;
 use futures::future::join_all;
 use helm_plan::archive;
@@ -12,7 +13,7 @@ use serde_json::Value;
 
 use super::Stage;
 use super::fields::{Role, field, fold_case};
-use crate::build::Problems;
+use crate::build::Findings;
 use crate::build::sops::{Decryptor, Format, UNMASKED};
 
 /// How a file that may be encrypted is used.
@@ -71,19 +72,17 @@ impl Stage {
         &mut self,
         decryptor: &Decryptor<'_>,
         warnings: &mut BTreeSet<String>,
-    ) -> Result<(), Problems> {
+    ) -> Result<(), Findings> {
         let results = join_all(
             self.decryptable
                 .iter()
                 .map(|(path, it)| decryptor.file(&self.files[path], it.format)),
         )
         .await;
-        let mut problems = Problems::default();
+        let mut problems = Findings::default();
         for ((path, usage), result) in self.decryptable.iter().zip(results) {
             let name = self.name(path);
-            let Some(plaintext) =
-                result.and_then(|it| problems.record(it.map_err(|it| format!("{name}: {it}"))))
-            else {
+            let Some(plaintext) = result.and_then(|it| problems.record(it.in_file(&name))) else {
                 continue;
             };
             if usage.is_patch

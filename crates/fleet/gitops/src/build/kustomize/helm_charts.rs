@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use adoption::{Describe as _, Finding};
 use fleet_api::annotations::IGNORE_FIELDS;
 use fleet_api::feed::Feed;
 use helm_plan::archive;
@@ -37,7 +38,7 @@ pub(super) fn generated(first: &[u8], second: &[u8]) -> impl Iterator<Item = Str
     })
 }
 
-fn read_chart(repo: &Files, directory: &Path) -> Result<archive::Files, String> {
+fn read_chart(repo: &Files, directory: &Path) -> Result<archive::Files, Finding> {
     let (mut files, mut bytes) = (archive::Files::new(), 0);
     for path in repo.walk(directory, |_| true)? {
         let (name, content) = (path.strip_prefix(directory).unwrap_or(&path), repo.read(&path)?);
@@ -52,7 +53,7 @@ fn read_chart(repo: &Files, directory: &Path) -> Result<archive::Files, String> 
 
 impl Stage {
     /// Refuses a file that [`sanitize`] has removed from a chart, if another field has added it again.
-    pub(super) fn check_chart_files(&self) -> Result<(), String> {
+    pub(super) fn check_chart_files(&self) -> Result<(), Finding> {
         let is_subchart = |it: &Path| {
             it.parent()
                 .is_some_and(|it| it.ends_with("charts") || self.links.values().any(|target| target == it))
@@ -67,17 +68,14 @@ impl Stage {
             .filter(|_| self.has_charts)
             .find(is_unsafe);
         found.map_or(Ok(()), |it| {
-            Err(format!(
-                "{}: a build with charts cannot use a chart's schema or archive as a file",
-                self.name(it)
-            ))
+            Err("a build with charts cannot use a chart's schema or archive as a file".in_file(self.name(it)))
         })
     }
 }
 
 impl Collector {
     /// Adds an entry of `helmCharts`, or the chart of a HelmChartInflationGenerator.
-    pub(super) fn chart(&mut self, scope: &Scope, chart: &Value, globals: &Value) -> Result<(), String> {
+    pub(super) fn chart(&mut self, scope: &Scope, chart: &Value, globals: &Value) -> Result<(), Finding> {
         let globals = if chart["kind"].is_string() { chart } else { globals };
         let scalar = |it: &Value| {
             it.as_number()
@@ -89,9 +87,9 @@ impl Collector {
             .filter(|it| !it.is_empty())
             .unwrap_or("charts");
         if !field(globals, "confighome").is_null() {
-            return Err("configHome is not supported, because Helm would load plugins from it".to_owned());
+            return Err("configHome is not supported, because Helm would load plugins from it".into());
         } else if name.is_empty() || release.starts_with('-') {
-            return Err(format!("name {name:?} or releaseName {release:?} is not valid"));
+            return Err(format!("name {name:?} or releaseName {release:?} is not valid").into());
         }
         let versioned = if repo.is_empty() || version.is_empty() {
             String::new()

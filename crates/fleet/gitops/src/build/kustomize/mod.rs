@@ -17,28 +17,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use super::Findings;
 use super::files::Files;
-use super::problems::Problems;
 use super::{MAX_BYTES, TIMEOUT};
 use crate::tool;
+use adoption::{Describe as _, Finding};
 
 const FILE_NAMES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 /// The limit on what the kustomizations of one directory read.
 pub(super) const MAX_INPUT_BYTES: usize = 4 * MAX_BYTES;
 
-pub(super) fn too_large() -> String {
-    format!("the kustomizations read more than {} MiB", MAX_INPUT_BYTES >> 20)
+pub(super) fn too_large() -> Finding {
+    format!("the kustomizations read more than {} MiB", MAX_INPUT_BYTES >> 20).into()
 }
 
-/// Returns the remedy for a file whose name differs from that of a kustomization only in case.
-pub(super) fn misnamed(file: &Path) -> Option<String> {
+/// Returns the finding for a file whose name differs from that of a kustomization only in case.
+pub(super) fn misnamed(file: &Path) -> Option<Finding> {
     let name = file.file_name()?.to_str()?;
     let right = FILE_NAMES
         .into_iter()
         .find(|it| *it != name && it.eq_ignore_ascii_case(name))?;
-    Some(format!(
-        "kustomize does not read a file named {name}; rename it to {right}"
-    ))
+    Some(format!("kustomize does not read a file named {name}").remedy(format!("rename it to {right}")))
 }
 
 /// Returns the kustomization file of a directory.
@@ -91,7 +90,7 @@ impl Stage {
     }
 
     /// Returns the output of `kustomize build`.
-    pub(crate) async fn build(mut self, warnings: &mut BTreeSet<String>) -> Result<Vec<u8>, Problems> {
+    pub(crate) async fn build(mut self, warnings: &mut BTreeSet<String>) -> Result<Vec<u8>, Findings> {
         let (plaintext, stage) = (std::mem::take(&mut self.plaintext), Arc::new(self));
         let has_plaintext = !plaintext.is_empty();
         let result = Arc::clone(&stage).run(plaintext.clone()).await;
@@ -100,9 +99,10 @@ impl Stage {
         }
         // An error that the ciphertext causes as well cannot quote plaintext.
         if has_plaintext && result.is_err() && result != Arc::clone(&stage).run(BTreeMap::new()).await {
-            return Err(format!(
-                "{}: kustomize failed, and its message may quote decrypted values; to see it, decrypt a copy and run `kustomize build`",
-                stage.name(&stage.file)).into());
+            return Err("kustomize failed, and its message may quote decrypted values"
+                .remedy("to see it, decrypt a copy and run `kustomize build`")
+                .in_file(stage.name(&stage.file))
+                .into());
         }
         let output = result?;
         if stage.may_generate {
@@ -115,8 +115,8 @@ impl Stage {
     }
 
     /// kustomize would report only the first, inside a message for each kustomization above it.
-    fn syntax_errors(&self) -> Problems {
-        let mut problems = Problems::default();
+    fn syntax_errors(&self) -> Findings {
+        let mut problems = Findings::default();
         for path in &self.manifests {
             problems.record(super::parse(&self.name(path), &self.files[path]));
         }
@@ -134,14 +134,14 @@ impl Stage {
         format!("{origin}/{}", PathBuf::from_iter(path.iter().skip(1)).display())
     }
 
-    async fn run(self: Arc<Self>, plaintext: BTreeMap<PathBuf, Vec<u8>>) -> Result<Vec<u8>, String> {
+    async fn run(self: Arc<Self>, plaintext: BTreeMap<PathBuf, Vec<u8>>) -> Result<Vec<u8>, Finding> {
         // It is apart from the workspace, whose size is polled.
         let folder = tool::workspace()?;
         let root = folder.path().canonicalize().map_err(|error| error.to_string())?;
         let (stage, root) = tool::blocking(move || {
             self.write(&root)
                 .map_err(|error| format!("cannot write the files for kustomize: {error}"))?;
-            Ok((self, root))
+            Ok::<_, String>((self, root))
         })
         .await?;
         let (file, mut workspace) = (root.join(&stage.file), tool::workspace()?);
@@ -172,16 +172,15 @@ impl Stage {
     }
 
     /// Returns an error of kustomize without secrets. It names an inline patch instead of repeating it.
-    fn explain(&self, error: &str) -> String {
+    fn explain(&self, error: &str) -> Finding {
         let places = patches::repeated(&self.patches, error);
         let place = if places.is_empty() {
             self.name(&self.file)
         } else {
             places.join(" or ")
         };
-        format!(
-            "{place}: {}",
-            self.redactor().apply(&patches::without_text(error))
-        )
+        self.redactor()
+            .apply(&patches::without_text(error))
+            .in_file(place)
     }
 }

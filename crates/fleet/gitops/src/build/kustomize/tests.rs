@@ -194,7 +194,7 @@ fn message(kustomization: &str, error: &str) -> String {
         ("charts/b/charts/c/values.yaml", "password: '*Zq81'"),
     ]);
     match Stage::collect(&Files::of_commit(&tree, "", &Remotes::default()), &tree.root) {
-        Ok(stage) => stage.explain(error),
+        Ok(stage) => stage.explain(error).to_string(),
         Err(problems) => problems.to_string(),
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use adoption::request::{Artifact, Copied, Origin};
+use adoption::{Describe as _, Finding};
 
 use crate::build::files::Files;
 use crate::build::kustomize::MAX_INPUT_BYTES;
@@ -24,7 +25,7 @@ pub(super) struct Opened {
 fn tree_of(
     files: impl IntoIterator<Item = (impl AsRef<Path>, Vec<u8>)>,
     remotes: &Remotes,
-) -> Result<Files, String> {
+) -> Result<Files, Finding> {
     let mut archive = tar::Builder::new(Vec::new());
     for (path, content) in files {
         let mut header = tar::Header::new_gnu();
@@ -41,10 +42,10 @@ fn tree_of(
 }
 
 impl Opened {
-    pub(super) fn new(artifact: &Artifact, own: &Files) -> Result<Self, String> {
+    pub(super) fn new(artifact: &Artifact, own: &Files) -> Result<Self, Finding> {
         let (root, mut copied) = (&own.remotes, BTreeMap::new());
         let fetch = |remotes: &Remotes, url: &str, reference: &str, further: &Remotes| {
-            Ok::<_, String>((
+            Ok::<_, Finding>((
                 Files::of_commit(&remotes.repository(url, reference)?.1, url, further),
                 format!("{}//", Address::parse(url)?),
             ))
@@ -52,7 +53,7 @@ impl Opened {
         let chart = |remotes: &Remotes, url: &str, name: &str, version: &str| {
             let files = helm_plan::archive::unpack(&remotes.chart(url, name, version)?)
                 .map_err(|it| it.to_string())?;
-            Ok::<_, String>((tree_of(files, &root.anonymous())?, format!("chart {name}/")))
+            Ok::<_, Finding>((tree_of(files, &root.anonymous())?, format!("chart {name}/")))
         };
         let access = |it| {
             if artifact.is_whole {
@@ -86,7 +87,7 @@ impl Opened {
                             .and_then(|(url, name)| chart(&remotes, url, name, &repository.reference).ok())
                             .ok_or(error)
                     })
-                    .map_err(|it| if is_denied { format!("{it}; {DENIED}") } else { it })?
+                    .map_err(|it| if is_denied { it.remedy(DENIED) } else { it })?
             }
             Origin::Chart(repository, name) => {
                 let (files, prefix) =
@@ -103,7 +104,7 @@ impl Opened {
                     let source = Self::new(&copy.artifact, own)?;
                     source
                         .copy(copy, &mut contents, &mut copied)
-                        .map_err(|it| source.relative(&it))?;
+                        .edit(|it| source.rename(it))?;
                 }
                 (tree_of(contents, &root.anonymous())?, "@artifact/".to_owned())
             }
@@ -124,7 +125,7 @@ impl Opened {
         copy: &Copied,
         contents: &mut BTreeMap<PathBuf, Vec<u8>>,
         origins: &mut BTreeMap<PathBuf, (String, PathBuf)>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Finding> {
         let (from, mut to) = (
             self.files.existing(&self.files.root.join(&copy.from))?,
             PathBuf::from(&copy.to),
@@ -143,11 +144,10 @@ impl Opened {
             );
             bytes += content.len();
             if bytes > MAX_INPUT_BYTES {
-                return Err(format!(
-                    "{}: the copies are larger than {} MiB",
-                    from.display(),
-                    MAX_INPUT_BYTES >> 20
-                ));
+                return Err(
+                    format!("the copies are larger than {} MiB", MAX_INPUT_BYTES >> 20)
+                        .in_file(from.display()),
+                );
             }
             origins.insert(path.clone(), self.origin(&file));
             contents.insert(path, content);
@@ -162,6 +162,10 @@ impl Opened {
             .get(path)
             .cloned()
             .unwrap_or_else(|| (self.prefix.clone(), path.to_owned()))
+    }
+
+    pub(super) fn rename(&self, finding: Finding) -> Finding {
+        finding.rename(|it| self.relative(it))
     }
 
     /// Makes a message name its files as their repositories do.

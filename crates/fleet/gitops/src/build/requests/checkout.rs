@@ -4,17 +4,17 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use adoption::Built;
+use adoption::{Built, Describe as _, Finding};
 use serde_json::Value;
 
 use super::kustomization::Prepared;
 use crate::build::files::Files;
-use crate::build::{MAX_BYTES, Problems, parse_leniently, too_large};
+use crate::build::{Findings, MAX_BYTES, parse_leniently, too_large};
 
 /// Argo CD skips a file that has this comment.
 const SKIP: &str = "+argocd:skip-file-rendering";
 
-pub(super) fn names(repo: &Files, directory: &Path, is_recursive: bool) -> Result<Built, String> {
+pub(super) fn names(repo: &Files, directory: &Path, is_recursive: bool) -> Result<Built, Finding> {
     repo.list(directory)?;
     let files = repo.walk(directory, |it| is_recursive || !repo.is_dir(it))?;
     let names = files
@@ -27,15 +27,14 @@ pub(super) fn names(repo: &Files, directory: &Path, is_recursive: bool) -> Resul
     })
 }
 
-pub(super) fn texts(repo: &Files, directory: &Path, names: &[String]) -> Result<Built, String> {
+pub(super) fn texts(repo: &Files, directory: &Path, names: &[String]) -> Result<Built, Finding> {
     let (mut built, mut texts, mut size) = (Built::default(), Vec::new(), 0);
     for file in names.iter().map(|it| directory.join(it)) {
         if !repo.is_file(&file) {
             texts.push(repo.is_dir(&file).then(String::new));
             continue;
         }
-        let text =
-            application::decode_text(&repo.read(&file)?).map_err(|it| format!("{}: {it}", file.display()))?;
+        let text = application::decode_text(&repo.read(&file)?).in_file(file.display())?;
         size += text.len();
         if size > MAX_BYTES {
             return Err(too_large(&file));
@@ -48,8 +47,8 @@ pub(super) fn texts(repo: &Files, directory: &Path, names: &[String]) -> Result<
 }
 
 /// A file that does not parse is skipped unless it looks like a manifest, because values files may lie beside those.
-pub(super) fn manifests(repo: &Files, directory: &Path, names: &[String]) -> Result<Prepared, Problems> {
-    let (read, mut objects, mut problems) = (texts(repo, directory, names)?, Vec::new(), Problems::default());
+pub(super) fn manifests(repo: &Files, directory: &Path, names: &[String]) -> Result<Prepared, Findings> {
+    let (read, mut objects, mut problems) = (texts(repo, directory, names)?, Vec::new(), Findings::default());
     let warnings = RefCell::new(BTreeSet::new());
     for (name, text) in names
         .iter()

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use adoption::{Describe as _, Finding};
 use machinery::json::{entries, items, strings, text};
 use serde_json::{Value, json};
 
 use crate::build::files::Files;
 use crate::build::kustomize::{self, Stage};
-use crate::build::{MAX_BYTES, Problems, parse, too_large};
+use crate::build::{Findings, MAX_BYTES, parse, too_large};
 
 pub(super) enum Prepared {
     /// Objects that kustomize would not change, their files, and the warnings about those.
@@ -17,7 +18,7 @@ pub(super) enum Prepared {
 }
 
 /// Returns the manifests and kustomizations below a directory.
-fn resources(repo: &Files, directory: &Path) -> Result<BTreeSet<PathBuf>, String> {
+fn resources(repo: &Files, directory: &Path) -> Result<BTreeSet<PathBuf>, Finding> {
     let nested = std::cell::RefCell::new(BTreeSet::new());
     let files = repo.walk(directory, |it| {
         !(repo.is_dir(it) && kustomize::find(repo, it).is_some() && nested.borrow_mut().insert(it.to_owned()))
@@ -60,8 +61,8 @@ fn needs_kustomize(bytes: &[u8], objects: &[Value]) -> bool {
 }
 
 /// Returns the objects of files, unless it takes kustomize to read them.
-fn read_plain(repo: &Files, files: &BTreeSet<PathBuf>) -> Result<Option<Vec<Value>>, Problems> {
-    let (mut objects, mut problems, mut size) = (Vec::new(), Problems::default(), 0);
+fn read_plain(repo: &Files, files: &BTreeSet<PathBuf>) -> Result<Option<Vec<Value>>, Findings> {
+    let (mut objects, mut problems, mut size) = (Vec::new(), Findings::default(), 0);
     for file in files {
         let bytes = repo.read(file)?;
         size += bytes.len();
@@ -105,13 +106,12 @@ fn set_image(images: &mut Value, image: &Value) {
 }
 
 /// `settings` has fields of a Kustomization's `spec`.
-pub(super) fn prepare(repo: &Files, directory: &Path, settings: &Value) -> Result<Prepared, Problems> {
+pub(super) fn prepare(repo: &Files, directory: &Path, settings: &Value) -> Result<Prepared, Findings> {
     let mut document = if let Some(file) = kustomize::find(repo, directory) {
-        let documents = application::documents(&repo.read(&file)?, &mut |_| {})
-            .map_err(|it| format!("{}: {it}", file.display()))?;
+        let documents = application::documents(&repo.read(&file)?, &mut |_| {}).in_file(file.display())?;
         let mut written = documents.into_iter().next().unwrap_or(json!({}));
         if !written.is_object() {
-            return Err(format!("{}: it is not a kustomization", file.display()).into());
+            return Err("it is not a kustomization".in_file(file.display()).into());
         } else if written["resources"][0].is_null() {
             // Flux does this so that an empty file is valid. It also marks what the file generates.
             written["buildMetadata"] = json!(["originAnnotations"]);
@@ -148,16 +148,15 @@ pub(super) fn prepare(repo: &Files, directory: &Path, settings: &Value) -> Resul
         match repo.existing(&directory.join(component)) {
             Ok(_) => append(&mut document["components"], format!("./{component}").into()),
             Err(_) if settings["ignoreMissingComponents"] == true => {}
-            Err(error) => return Err(format!("spec.components: {error}").into()),
+            Err(error) => return Err(error.at("spec.components").into()),
         }
     }
     let stage = Stage::collect_as(repo, directory, Some(document))?;
     if stage.has_charts {
-        return Err(format!(
-            "{}: Flux does not build helmCharts; use a HelmRelease",
-            directory.display()
-        )
-        .into());
+        return Err("Flux does not build helmCharts"
+            .remedy("use a HelmRelease")
+            .in_file(directory.display())
+            .into());
     }
     Ok(Prepared::Staged(stage.into()))
 }

@@ -83,7 +83,7 @@ async fn check(fields: &str, repository: &str, files: &[(&str, &str)], expected:
             Value::from_iter(part.objects.iter().map(|it| Value::clone(it))),
             part.built.as_ref().unwrap().warnings
         ),
-        None => application.holds.join("\n"),
+        None => application.holds.to_string(),
     };
     assert!(
         found.contains(expected) && !found.contains("hunter2"),

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use adoption::Describe as _;
 use clock::MutexExt as _;
 use distribution::mask::Redactor;
 use fleet_api::entry::Digest;
@@ -29,7 +30,7 @@ pub(super) use self::document::Format;
 pub use self::keys::Keys;
 use self::keys::Recipients;
 use super::charts::Located;
-use super::{Context, Problems};
+use super::{Context, Findings};
 use crate::remotes::Remotes;
 use crate::tool;
 
@@ -76,9 +77,9 @@ impl<'a> Decryptor<'a> {
         &self,
         objects: &mut Vec<Located>,
         warnings: &mut BTreeSet<String>,
-    ) -> Problems {
+    ) -> Findings {
         let results = join_all(objects.iter_mut().map(|it| self.object(&mut it.0))).await;
-        let mut problems = Problems::default();
+        let mut problems = Findings::default();
         for (located, result) in std::mem::take(objects).into_iter().zip(results) {
             let feed = Feed::from_object(&located.0);
             match result {
@@ -86,7 +87,7 @@ impl<'a> Decryptor<'a> {
                     warnings.extend(is_exposed.then(|| format!("{feed}: {UNMASKED}")));
                     objects.push(located);
                 }
-                Err(error) => problems.add(Problems::of_object(feed.clone(), format!("{feed}: {error}"))),
+                Err(error) => problems.add(error.of_feed(&feed)),
             }
         }
         problems
@@ -232,8 +233,11 @@ impl<'a> Decryptor<'a> {
     /// Lists a file's keys, and what its key services have responded.
     fn no_key(&self, metadata: &Value, stderr: &str) -> String {
         let mut recipients = Recipients::default();
-        self.keys
-            .restrict(metadata, &|it| self.remotes.check(it), &mut recipients);
+        self.keys.restrict(
+            metadata,
+            &|it| self.remotes.check(it).map_err(|it| it.to_string()),
+            &mut recipients,
+        );
         let message = format!(
             "no key of spec.decryption can decrypt it; its keys are: {}",
             recipients.described.join("; ")

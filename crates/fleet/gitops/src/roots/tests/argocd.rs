@@ -448,7 +448,7 @@ async fn a_bad_definition_holds_only_itself_and_names_its_file() {
                 &app("child", "map", "a", ""),
             ))
             .await;
-        let holds = all.planned[&format!("r.{expected}")].holds.concat();
+        let holds = all.planned[&format!("r.{expected}")].holds.to_string();
         assert_eq!(held(&all), expected, "{holds}");
         assert!(
             holds.contains(message) && holds.contains("top/all.yaml: line "),

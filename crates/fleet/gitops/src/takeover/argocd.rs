@@ -1,18 +1,17 @@
 //! Reads and restores the definitions in the cluster of an Argo CD.
 
-use std::io::Write;
-
 use adoption::argocd::{KINDS, Translation};
 use fleet_api::argocd::{GROUP, TRACKING_LABELS, scale_command};
 use fleet_api::feed::Feed;
 use fleet_api::kubernetes::CONFIG_MAPS;
 use fleet_api::sources::{Source, SourceFormat};
-use gitops::roots::Applications;
+
 use k8s_client::{DeleteOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use super::member::{Member, describe};
+use crate::roots::Applications;
 
 /// Returns the Argo CD that runs in a member. A root's only cluster may be served by one elsewhere.
 fn instance<'a>(member: &Member, all: &'a Applications) -> Option<&'a Translation> {
@@ -65,7 +64,8 @@ async fn missing_label(
     )
 }
 
-pub(super) async fn surprises(
+/// Returns how a root would differ from what Argo CD does in a cluster.
+pub async fn surprises(
     member: &Member,
     root: &Value,
     controllers: &[Value],
@@ -153,20 +153,4 @@ pub(super) async fn restore(member: &Member, root: &Value, all: &Applications) -
         }
     }
     Ok(summary.join(", "))
-}
-
-/// Prints the definitions of a central Argo CD, which may run outside the fleet.
-pub(super) fn print_central(all: &Applications, out: &mut (dyn Write + Send)) -> std::io::Result<()> {
-    let Some(central) = all.expansion.instances.get("") else {
-        return Ok(());
-    };
-    writeln!(
-        out,
-        "# If Argo CD runs outside these clusters, apply this there first, after deleting, without their finalizers, the definitions that have left Git or have another parent."
-    )?;
-    central
-        .definitions
-        .values()
-        .try_for_each(|it| write!(out, "---\n{}", codec::yaml::to_string(it)))?;
-    writeln!(out, "...")
 }

@@ -1,73 +1,27 @@
-//! Collects the problems of a commit, and finds their files and lines.
+//! Finds the file and line of an object that a finding is about.
 
 use std::collections::BTreeSet;
-use std::fmt;
+
 use std::path::{Path, PathBuf};
 
+use adoption::{Describe as _, Finding, Findings};
 use fleet_api::feed::Feed;
 use runtime::Chain;
 
 use super::files::Files;
 use super::is_manifest;
 
-/// Why a commit cannot be built. Each message starts with a file, or is about an object whose file is yet to be found.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Problems(Vec<(Option<Feed>, String)>);
-
-impl From<String> for Problems {
-    fn from(message: String) -> Self {
-        Self(vec![(None, message)])
-    }
-}
-
-impl fmt::Display for Problems {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut seen = BTreeSet::new();
-        let messages = Vec::from_iter(self.0.iter().map(|it| &*it.1).filter(|it| seen.insert(*it)));
-        f.write_str(&messages.join("\nerror: "))
-    }
-}
-
-impl Problems {
-    /// The message names the object. The builder adds its file and line.
-    pub(crate) fn of_object(object: Feed, message: String) -> Self {
-        Self(vec![(Some(object), message)])
-    }
-
-    pub(crate) fn add(&mut self, problems: impl Into<Self>) {
-        self.0.extend(problems.into().0);
-    }
-
-    /// Keeps the problems of a result, so that the build can go on.
-    pub(crate) fn record<T>(&mut self, result: Result<T, impl Into<Self>>) -> Option<T> {
-        result.map_err(|it| self.add(it)).ok()
-    }
-
-    pub(crate) fn finish(self) -> Result<(), Self> {
-        if self.0.is_empty() { Ok(()) } else { Err(self) }
-    }
-
-    pub(crate) fn map(self, edit: impl Fn(&str) -> String) -> Self {
-        Self(self.0.into_iter().map(|it| (it.0, edit(&it.1))).collect())
-    }
-
-    pub(crate) fn locate(self, locations: &Locations) -> Self {
-        self.locate_with(|it| locations.find(it))
-    }
-
-    pub(crate) fn locate_with(mut self, find: impl Fn(&Feed) -> Option<String>) -> Self {
-        for (object, message) in &mut self.0 {
-            if let Some(position) = object.take().and_then(|it| find(&it)) {
-                *message = format!("{position}: {message}");
-            }
-        }
-        self
-    }
+/// Adds its file to each finding that starts with an object.
+pub(crate) fn locate(findings: Findings, find: impl Fn(&Feed) -> Option<String>) -> Findings {
+    findings.edit(|it| match it.unlocated().and_then(&find) {
+        Some(position) => it.in_file(position),
+        None => it,
+    })
 }
 
 impl super::Build {
     /// Returns the hub's refusals of this build, each with its file and line.
-    pub fn problems(&self, error: application::Error) -> Problems {
+    pub fn problems(&self, error: application::Error) -> Findings {
         let errors = error
             .flatten()
             .into_iter()
@@ -77,17 +31,15 @@ impl super::Build {
                 self.locations()
                     .candidates(it, error.directory().unwrap_or_default())
             });
-            let mut message = format!(
-                "{}{}",
-                positions.next().map(|it| it + ": ").unwrap_or_default(),
-                Chain(&error)
-            );
+            let (position, mut finding) = (positions.next(), Finding::from(Chain(&error).to_string()));
             if matches!(error, application::Error::Duplicate(_)) {
-                message.extend(positions.next().map(|it| format!("; see also {it}")));
+                finding.remedy = positions.next().map(|it| format!("see also {it}").into());
             }
-            (None, message)
+            position
+                .into_iter()
+                .fold(finding, |finding, it| finding.in_file(it))
         });
-        Problems(located.collect())
+        located.collect()
     }
 }
 
@@ -149,6 +101,10 @@ impl Locations {
         }
         documents.sort_by(|a, b| a.object.name.cmp(&b.object.name));
         Self { documents }
+    }
+
+    pub(crate) fn locate(&self, findings: Findings) -> Findings {
+        locate(findings, |it| self.find(it))
     }
 
     pub(crate) fn find(&self, object: &Feed) -> Option<String> {

@@ -4,35 +4,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use adoption::flux::{HELM_RELEASE, KUSTOMIZATION};
-use adoption::{Id, Tree};
+use adoption::{Describe as _, Findings, Id, Tree};
 use distribution::cluster_path::ClusterPath;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::kubernetes::SELF_SUBJECT_ACCESS_REVIEWS;
 use fleet_api::sources::SourceFormat;
 use fleet_client::Hub;
 use futures::StreamExt as _;
-use gitops::roots::Applications;
+
 use k8s_client::{Client, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
 
+use crate::roots::Applications;
+
 const CONCURRENT_CLUSTERS: usize = 16;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) struct Member {
-    pub(super) cluster: Arc<Value>,
-    pub(super) client: Client,
+pub struct Member {
+    pub cluster: Arc<Value>,
+    pub client: Client,
     /// Preferred versions first.
-    pub(super) resources: Vec<ApiResource>,
+    pub resources: Vec<ApiResource>,
 }
 
-pub(super) fn describe(error: impl std::error::Error + 'static) -> String {
+pub fn describe(error: impl std::error::Error + 'static) -> String {
     Chain(&error).to_string()
 }
 
 /// Connects to each cluster and runs a task there. The results are in the clusters' order.
-pub(super) async fn each<T>(
+pub async fn each<T>(
     hub: &Hub,
     clusters: &[Arc<Value>],
     task: impl AsyncFn(Member) -> Result<T, String>,
@@ -54,24 +56,28 @@ pub(super) async fn each<T>(
 }
 
 /// Like [`each`], and fails with all clusters that fail.
-pub(super) async fn all<T>(
+pub async fn all<T>(
     hub: &Hub,
     clusters: &[Arc<Value>],
     task: impl AsyncFn(Member) -> Result<T, String>,
-) -> Result<Vec<T>, crate::Error> {
+) -> Result<Vec<T>, Findings> {
     let results = each(hub, clusters, task).await;
-    let problems = results
-        .iter()
-        .zip(clusters)
-        .filter_map(|(it, cluster)| Some(format!("cluster {}: {}", meta::name(cluster), it.as_ref().err()?)));
-    super::failure(problems.collect())?;
+    let problems = results.iter().zip(clusters).filter_map(|(it, cluster)| {
+        Some(
+            it.as_ref()
+                .err()?
+                .as_str()
+                .within(format!("cluster {}", meta::name(cluster))),
+        )
+    });
+    Findings::from_iter(problems).finish()?;
     Ok(results.into_iter().flatten().collect())
 }
 
 impl Member {
     async fn connect(hub: &Hub, cluster: &Arc<Value>) -> Result<Self, String> {
         let id = ManagedCluster::view(cluster).spec().cluster_id();
-        let client = fleet_status::member_client(hub, meta::namespace(cluster), id)
+        let client = fleet_client::member_client(hub, meta::namespace(cluster), id)
             .await
             .map_err(describe)?;
         let resources = client
@@ -89,11 +95,11 @@ impl Member {
         })
     }
 
-    pub(super) fn directory(&self, root: &Value) -> Result<String, String> {
+    pub fn directory(&self, root: &Value) -> Result<String, String> {
         ClusterPath::parse(fleet_api::roots::variant_path(root))?.expand(&self.cluster)
     }
 
-    pub(super) fn tree<'a>(&self, root: &Value, all: &'a Applications) -> Result<&'a Tree, String> {
+    pub fn tree<'a>(&self, root: &Value, all: &'a Applications) -> Result<&'a Tree, String> {
         let directory = all.expansion.variant(self.directory(root)?, &self.cluster);
         let tree = all
             .expansion
@@ -121,7 +127,7 @@ impl Member {
             .items)
     }
 
-    pub(super) async fn definitions(&self) -> Result<Vec<Value>, String> {
+    pub async fn definitions(&self) -> Result<Vec<Value>, String> {
         let mut all = Vec::new();
         for resource in [KUSTOMIZATION, HELM_RELEASE]
             .into_iter()
@@ -133,7 +139,7 @@ impl Member {
     }
 
     /// Returns the workloads of a tool that apply objects.
-    pub(super) async fn controllers(&self, tool: SourceFormat) -> Result<Vec<Value>, String> {
+    pub async fn controllers(&self, tool: SourceFormat) -> Result<Vec<Value>, String> {
         let mut all = Vec::new();
         for resource in tool.workloads() {
             all.extend(
@@ -174,7 +180,7 @@ impl Member {
     }
 
     /// Returns whether the agent's deployer has a permission.
-    pub(super) async fn may(&self, attributes: Value) -> Result<bool, String> {
+    pub async fn may(&self, attributes: Value) -> Result<bool, String> {
         let reviews = SELF_SUBJECT_ACCESS_REVIEWS;
         let review = json!({"apiVersion": reviews.api_version(), "kind": reviews.kind, "spec": {"resourceAttributes": attributes}});
         Ok(self
