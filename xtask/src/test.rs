@@ -98,7 +98,7 @@ const NEWEST_TESTS: [&str; 8] = [
 const OLDEST_TESTS: [&str; 2] = ["real_kubernetes::", "edge::first_steps::"];
 
 /// The end-to-end tests of [`versions`], `bench helm`, `bench traffic`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
-const OTHER_COMMANDS_TESTS: [&str; 7] = [
+const OTHER_COMMANDS_TESTS: [&str; 8] = [
     "traffic_bench::",
     "versions::",
     "charts_bench::",
@@ -106,6 +106,7 @@ const OTHER_COMMANDS_TESTS: [&str; 7] = [
     "skew::",
     "first_hour::earlier_commands::",
     "first_hour::gitops::releases::a_corrected_translation",
+    "first_hour::gitops::roots::a_corrected_translation",
 ];
 
 /// The limit of end-to-end tests that run at a time; one may start three control planes.

@@ -2,8 +2,7 @@
 #   kubectl       commands that run first, in the scenario's namespace of the first cluster
 #   files         what the next commit changes: for each path a list of objects, a text, or null. The tool starts at `top`
 #   sync          an Application that is synced by hand
-#   differences   where a root differs: the lines of the `original` that it lacks, those of the `root`, and the `reason`, or the
-#                 `gap` if it should not
+#   differences   where a root differs: the lines of the `original` that it lacks, those of the `root`, and the `reason`
 # An object is `{TEMPLATE: NAME, ...}`. Its other fields are merged into the template; `namespace`, `labels` and `annotations` go to
 # its metadata. `$NS` is the scenario's namespace, and `$URL` its repository. The recorded states are in the .txt file beside it.
 # They list in order the images of the Jobs and tests that have run, and the changes of the ConfigMaps named `step-*`.

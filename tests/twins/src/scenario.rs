@@ -50,7 +50,7 @@ pub(crate) struct Step {
     pub(crate) differences: Vec<Difference>,
 }
 
-/// Where a root differs. Each has a `reason` or a `gap`, unless an earlier step has given that.
+/// Where a root differs. Each has a `reason`, unless an earlier step has given that.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(
@@ -60,8 +60,7 @@ pub(crate) struct Step {
 pub(crate) struct Difference {
     /// What differs on purpose, and why.
     pub(crate) reason: Option<String>,
-    /// What differs and should not.
-    pub(crate) gap: Option<String>,
+
     /// The lines that only the tool has.
     #[serde(default)]
     original: Lines,

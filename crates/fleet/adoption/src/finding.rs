@@ -238,11 +238,14 @@ pub trait Describe: Sized {
         self.edit(|it| it.inside(Place::Other(place.to_string())))
     }
 
-    /// An earlier remedy stays, because it is nearer to the cause.
+    /// Replaces an earlier advice, which was given with less knowledge. A flag or command stays.
     fn remedy(self, remedy: impl Into<Remedy>) -> Self::Output {
         let remedy = remedy.into();
         self.edit(|it| Finding {
-            remedy: it.remedy.or_else(|| Some(remedy.clone())),
+            remedy: it
+                .remedy
+                .filter(|it| !matches!(it, Remedy::Advice(_)))
+                .or_else(|| Some(remedy.clone())),
             ..it
         })
     }

@@ -20,6 +20,8 @@ pub enum Record<'a> {
     Never,
     /// An earlier release of Tombolo has delivered it.
     Unknown,
+    /// It is taken to have been synced, so that the first dry run shows what its children would do.
+    Assumed,
     Applied(&'a Applied),
 }
 
@@ -33,10 +35,30 @@ impl Record<'_> {
         scope: &Scope<'_>,
         build: impl FnOnce(&Scope<'_>) -> Result<T, Stop>,
     ) -> Option<T> {
-        let Self::Applied(applied) = self else { return None };
+        let applied = match self {
+            Self::Applied(applied) => applied,
+            Self::Assumed => return current,
+            Self::Never | Self::Unknown => return None,
+        };
         let is_applied = |it: &T| defines(it).to_string() == applied.fingerprint;
         current
             .filter(is_applied)
             .or_else(|| build(&scope.at(&applied.commit)).ok().filter(is_applied))
     }
+}
+
+/// Builds the root's own directory, which says how that is delivered. If it fails, the commit that was last applied says so.
+pub(crate) fn build_top<T>(
+    scope: &Scope<'_>,
+    cluster: Option<&str>,
+    mut build: impl FnMut(&Scope<'_>) -> Result<T, Stop>,
+) -> Result<T, Stop> {
+    build(scope).or_else(|stop| {
+        let Some(Record::Applied(applied)) =
+            (stop != Stop::Pending).then(|| scope.inputs.top_record(cluster))
+        else {
+            return Err(stop);
+        };
+        build(&scope.at(&applied.commit)).map_err(|_| stop)
+    })
 }

@@ -25,6 +25,11 @@ pub trait Inputs {
     fn record(&self, _application: &str, _cluster: Option<&str>) -> Record<'_> {
         Record::Never
     }
+
+    /// Like [`Self::record`], for the application that delivers the root's own directory.
+    fn top_record(&self, _cluster: Option<&str>) -> Record<'_> {
+        Record::Never
+    }
 }
 
 /// Why a definition is not translated.

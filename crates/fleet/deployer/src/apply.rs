@@ -180,7 +180,11 @@ impl Applier {
             if matches!(result.state, ObjectState::Owned(_)) {
                 record.list_count = list_count;
             }
-            let problem = record.problem(id, self.env.now());
+            // As in Argo CD, a field that the cluster drops is only a warning.
+            let is_tolerated = |it: &Problem| {
+                matches!(it, Problem::FieldsDropped { .. }) && terms::replaces_argocd(description)
+            };
+            let problem = record.problem(id, self.env.now()).filter(|it| !is_tolerated(it));
             result.problem = result.problem.or(problem);
         }
         result
@@ -280,7 +284,7 @@ impl Applier {
         }
         let is_frozen =
             sync_windows::are_closed(description, self.env.now()) && !argocd::is_acting_hook(&desired.object);
-        if (is_frozen || argocd::only_reports(&desired.object))
+        if (is_frozen || argocd::only_reports(&desired.object, description))
             && let Some(drift) = Box::pin(unrepaired(
                 member,
                 resource,

@@ -43,7 +43,8 @@ pub(crate) fn malformed_ignore(object: &Value) -> Option<String> {
 
 /// Copies the live values of the fields that must not change into a configuration.
 pub(crate) fn carry_over(object: &mut Value, live: &Value) {
-    let pointers: Vec<String> = ignored(object).map(str::to_owned).collect();
+    let mut pointers: Vec<String> = ignored(object).map(str::to_owned).collect();
+    pointers.extend(argocd::fields_of_ignored_managers(object, live));
     copy_all(object, live, &pointers);
     if !ObjectId::from_object(object).is_built_in() {
         return;
@@ -307,6 +308,7 @@ pub(crate) fn needs_history(configuration: &Value, view: &Value) -> bool {
         .iter()
         .any(|(kind, _)| *kind == meta::kind(view))
         || ignored(configuration).next().is_some()
+        || meta::annotation(configuration, annotations::IGNORE_MANAGERS).is_some()
         || !stale_defaults(configuration, view, view).is_empty()
 }
 

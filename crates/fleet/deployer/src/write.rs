@@ -106,6 +106,26 @@ pub(crate) async fn dry_run(
         .ok()
 }
 
+/// Returns whether a dry run finds an edit invalid, and the object would not be replaced for that.
+pub(crate) async fn is_refused(
+    member: &Client,
+    resource: &ApiResource,
+    desired: &Desired,
+    live: &Value,
+) -> bool {
+    let (key, configuration) = (&desired.id.key, desired.configuration(Some(live)));
+    let checked = member
+        .dry_run_patch(
+            resource,
+            key.namespace(),
+            &key.name,
+            forced_apply(),
+            &configuration,
+        )
+        .await;
+    checked.is_err_and(|it| it.is_invalid() && it.api().is_some_and(|it| !step::is_replaceable(desired, it)))
+}
+
 fn forced_apply() -> Patch {
     Patch::Apply {
         manager: names::FIELD_MANAGER.to_owned(),

@@ -74,6 +74,9 @@ pub const SERVER_SIDE: &str = "apps.tombolo.io/server-side-apply";
 /// On a template: fields that are set when the object is created and then left to the member, as JSON pointers
 /// separated by commas or white space. `*` matches every list item or map key.
 pub const IGNORE_FIELDS: &str = "apps.tombolo.io/ignore-fields";
+/// On an object of an Argo CD root: the comma-separated field managers whose fields keep their live values. Even if it is empty, a
+/// revision does not repair the drift of an object that has it.
+pub const IGNORE_MANAGERS: &str = "apps.tombolo.io/ignore-managers";
 /// `true` releases objects instead of deleting them. On a template or an object in a member it covers that object, on a
 /// HelmChart its release, and on a Subscription or ManagedCluster everything delivered for it.
 pub const KEEP: &str = "apps.tombolo.io/keep";

@@ -112,6 +112,9 @@ pub fn name_of(chart: &Value, feed: &str) -> String {
     Release::of(chart).map_or_else(|| feed.to_owned(), |it| it.name)
 }
 
+/// Among the options of an install or upgrade: `true` if a failed test fails the release, and is not remediated.
+pub const SKIPS_TEST_REMEDIATION: &str = "skipTestRemediation";
+
 /// Returns the spec of any HelmRelease for `install`, `upgrade` or `uninstall`.
 pub fn spec_for(release: &Value, operation: &str) -> Value {
     let mut spec = release["spec"].clone();

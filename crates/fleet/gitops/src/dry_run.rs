@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_api::sources::{Transport, describe_commit};
+use fleet_api::sources::{Source, SourceFormat, Transport, describe_commit};
 use fleet_api::teams::Owner;
 use fleet_client::Hub;
 use helm::Helm;
@@ -25,6 +25,15 @@ pub struct BuiltCommit {
     /// What each remote resolved to.
     pub remotes: Vec<String>,
     pub build: Build,
+}
+
+/// What becomes of the Applications of a parent that is synced by hand, and has never been.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ManualParents {
+    /// They wait for that, as on the hub.
+    AsRecorded,
+    /// They are as they will be after that.
+    Synced,
 }
 
 /// A verified commit, and what its build may use.
@@ -128,10 +137,15 @@ impl Fetched {
     ///
     /// # Errors
     /// If its path names no directory, or the hub cannot be read.
-    pub async fn expand(&self, hub: &Hub, root: &Value) -> Result<Applications, Findings> {
+    pub async fn expand(
+        &self,
+        hub: &Hub,
+        root: &Value,
+        parents: ManualParents,
+    ) -> Result<Applications, Findings> {
         let remotes = &self.context.remotes;
         let repo = Files::of_commit(&self.download.checkout.tree, remotes.own_url(), remotes);
-        expand(hub, root, &self.target, repo, &self.context).await
+        expand(hub, root, &self.target, repo, &self.context, parents).await
     }
 }
 
@@ -142,6 +156,7 @@ pub(crate) async fn expand(
     target: &crate::Target,
     repo: Files,
     context: &Context,
+    parents: ManualParents,
 ) -> Result<Applications, Findings> {
     let live = application::source::roots::deliveries(hub, root)
         .await
@@ -150,11 +165,13 @@ pub(crate) async fn expand(
         live.into_iter()
             .map(|(source, subscription)| (meta::name(&source).to_owned(), Live { source, subscription })),
     );
-    let (mut expander, copies, records) = (
+    let (mut expander, copies, mut records) = (
         Expander::default(),
         Copies::read(&hub.client, root).await?,
         Records::new(&live),
     );
+    records.assumes_sync =
+        parents == ManualParents::Synced && Source::view(root).spec().format() == SourceFormat::Argocd;
     let expansion = loop {
         let expansion =
             Box::pin(expander.expand(root, target, repo.clone(), context, &copies, &records)).await;

@@ -34,7 +34,7 @@ pub use crate::build::pack::{Chart, Packed};
 pub use crate::build::sops::Keys;
 pub use crate::build::working_copy::{checkout_context, expand_checkout, render_checkout, siblings};
 pub use crate::build::{Build, Context, Findings, Settings, build, check_charts};
-pub use crate::dry_run::{BuiltCommit, Fetched, fetch_newest};
+pub use crate::dry_run::{BuiltCommit, Fetched, ManualParents, fetch_newest};
 pub use crate::fetch::commits::Logged;
 pub use crate::fetch::refs::{Refs, Target};
 pub use crate::fetch::signatures::Signers;

@@ -21,6 +21,3 @@
     - reason: "A path in `ignoreDifferences` is left alone even without `RespectIgnoreDifferences=true`, so that an unrelated edit does not undo what another controller has set."
       original: ["ConfigMap b {data:{v:one},labels:{new:label}}"]
       root: ["ConfigMap b {data:{v:drift},labels:{new:label}}"]
-    - gap: "An edit of an object also applies the fields that `managedFieldsManagers` would leave alone."
-      original: ["ConfigMap managed {data:{v:drift},labels:{new:label}}"]
-      root: ["ConfigMap managed {data:{v:one},labels:{new:label}}"]

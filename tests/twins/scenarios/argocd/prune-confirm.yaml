@@ -5,3 +5,7 @@
 - title: it is removed
   files:
     web/all.yaml: [{ConfigMap: a}]
+  differences:
+    - reason: "An object with `Prune=confirm` stays, unmanaged, as with `Prune=false`, because there is no command that confirms it. Its application is Ready."
+      original: ["application web is not ready"]
+      root: ["application web is ready"]

@@ -8,7 +8,3 @@
 - title: a commit changes another object
   files:
     drifts/all.yaml: [{ConfigMap: c}, {ConfigMap: d, data: {v: two}}]
-  differences:
-    - gap: "Without `selfHeal`, a commit repairs the drift only of the objects that it changes. Argo CD applies all of them."
-      original: ["ConfigMap c {data:{extra:field,v:one}}"]
-      root: ["ConfigMap c {data:{extra:field,v:drift}}"]

@@ -14,7 +14,7 @@
     unknown-kind/all.yaml: [{ConfigMap: unknown-kind, data: {v: two}}, {Custom: db}]
     rest/all.yaml: [{ConfigMap: rest, data: {v: two}}]
   differences:
-    - gap: "If the cluster does not serve the kind of one object, the others are still applied, but nothing is pruned."
+    - reason: "If the cluster does not serve the kind of one object, the others are still applied, because they may be what installs it. Nothing is pruned."
       original: ["ConfigMap unknown-kind {data:{v:one}}"]
       root: ["ConfigMap unknown-kind {data:{v:two}}"]
 - title: all are repaired

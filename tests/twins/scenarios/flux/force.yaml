@@ -15,6 +15,3 @@
     - reason: "An immutable ConfigMap is recreated without `force`, as in any application, because that loses nothing."
       original: ["ConfigMap immutable {data:{v:one}}", "application job is not ready"]
       root: ["ConfigMap immutable {data:{v:two}} recreated", "application job is ready"]
-    - gap: "If the cluster refuses the edit of one object, the others are still applied."
-      original: ["ConfigMap beside {data:{v:one}}"]
-      root: ["ConfigMap beside {data:{v:two}}"]

@@ -20,9 +20,6 @@
   differences:
     - reason: "The marks of Helm and Argo CD against deletion keep an object too, because one rule decides every deletion."
       root: ["ConfigMap argocd-keep {data:{v:one}}", "ConfigMap helm-keep {data:{v:one}}"]
-    - gap: "With `ssa: IfNotPresent`, new labels and annotations are still applied."
-      original: ["ConfigMap once {data:{v:one}}"]
-      root: ["ConfigMap once {data:{v:one},labels:{new:label}}"]
 - title: they are removed
   files:
     web/all.yaml: [{ConfigMap: rest}]

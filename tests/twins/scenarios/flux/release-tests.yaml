@@ -14,7 +14,3 @@
           upgrade: {remediation: {ignoreTestFailures: true}}
     chart/Chart.yaml: [{Chart: web}]
     chart/templates/all.yaml: [{ConfigMap: "{{ .Release.Name }}"}, {Test: check}]
-  differences:
-    - gap: "A test that fails under `remediation.ignoreTestFailures` leaves the release ready, as under `test.ignoreFailures`. Flux only skips the remediation."
-      original: ["application ignored is not ready"]
-      root: ["application ignored is ready"]

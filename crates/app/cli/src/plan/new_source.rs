@@ -55,7 +55,7 @@ pub async fn dry_run(
         SOURCES.group, name.name, written.action
     );
     if Source::view(source).is_root() {
-        let all = fetched.expand(hub, source).await?;
+        let all = fetched.expand(hub, source, gitops::ManualParents::Synced).await?;
         if let DryRunOutput::Objects { show_secrets } = output {
             return super::root::print_objects(&all, show_secrets, out);
         }

@@ -127,6 +127,13 @@ impl<'a> Preview<'a> {
                 Some(_) => "changed",
                 None => "new",
             };
+            if state == "new"
+                && all
+                    .variants(name)
+                    .any(|it| it.1.content.terms.definitions.is_some())
+            {
+                hub.warn(&format!("{name} is synced by hand, so the Applications that it defines wait for `tombolo rollout approve {name}`"));
+            }
             let objects = own.iter().filter_map(|it| Some(it.first()?.objects.len())).max();
             let releases = own
                 .iter()

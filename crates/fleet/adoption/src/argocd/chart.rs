@@ -12,9 +12,29 @@ use super::{given, parse_yaml};
 use crate::request::{Output, Rendering, clean};
 use crate::scope::Stop;
 use crate::{Built, Describe as _};
-use fleet_api::helm_values::{as_map, merge, parse_path, parse_value, set};
+use fleet_api::helm_values::{Segment, as_map, merge, parse_path, parse_value, set};
 
 const NULLS: &str = "a chart's values.yaml has null values, which Helm 3 and 4 pass to templates differently; check the dry run's changes";
+
+/// Helm's `--set` adds no item to a list for an empty value below that item, as in `list[1].key=`.
+fn set_parameter(values: &mut Value, path: &[Segment], value: Value) -> Option<()> {
+    let mut at = &*values;
+    for (depth, segment) in path.iter().enumerate().filter(|_| value == "") {
+        let has_key_below = path[depth..].iter().any(|it| matches!(it, Segment::Key(_)));
+        at = match segment {
+            Segment::Key(key) => &at[key],
+            Segment::Index(index) if has_key_below && at.get(usize::from(*index)).is_none() => {
+                return if at.is_null() {
+                    set(values, &path[..depth], json!([]))
+                } else {
+                    Some(())
+                };
+            }
+            Segment::Index(index) => &at[usize::from(*index)],
+        };
+    }
+    set(values, path, value)
+}
 
 impl Builder<'_> {
     /// Reads a file of this source, or with `$REF/` of another.
@@ -110,7 +130,7 @@ impl Builder<'_> {
                     .filter_map(|it| Some(format!("{name}[{}]={}", it.0, it.1.as_i64()?))),
             );
             parse_path(name)
-                .and_then(|it| set(&mut values, &it, value))
+                .and_then(|it| set_parameter(&mut values, &it, value))
                 .ok_or(failed("it is not a path in the values, such as a.b[0].c"))?;
         }
         Ok((values, integers))
@@ -158,5 +178,22 @@ impl Builder<'_> {
             .and_then(|it| it.split(['-', '+']).next());
         rendering.capabilities = Some(json!([version, apis]).into());
         self.checkout.build(&self.path, Output::Rendered(rendering))
+    }
+}
+
+/// The results are those of `helm template --set`.
+#[test]
+fn an_empty_parameter_adds_no_item_to_a_list() {
+    for (before, name, value, expected) in [
+        ("{}", "a[1].x", "", "{a: []}"),
+        ("{}", "a[1].x", "v", "{a: [null, {x: v}]}"),
+        ("{a: [{x: v}]}", "a[1].x", "", "{a: [{x: v}]}"),
+        ("{a: [{x: v}]}", "a[0].x", "", "{a: [{x: ''}]}"),
+        ("{}", "a[1]", "", "{a: [null, '']}"),
+        ("{}", "a.b", "", "{a: {b: ''}}"),
+    ] {
+        let mut values = parse_yaml(before).unwrap();
+        set_parameter(&mut values, &parse_path(name).unwrap(), json!(value)).unwrap();
+        assert_eq!(values, parse_yaml(expected).unwrap(), "{before} {name}={value}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleet_api::annotations::{DRIFT, IGNORE_FIELDS, KEEP, RECREATE};
+use fleet_api::annotations::{DRIFT, IGNORE_FIELDS, IGNORE_MANAGERS, KEEP, RECREATE, SKIP_VALIDATING};
 use fleet_api::argocd::{self, HOOK, TRACKING_ID};
 use fleet_api::data::{defined_kind, has_prune_guard};
 use fleet_api::feed::Feed;
@@ -279,7 +279,12 @@ impl Marker<'_> {
     }
 
     fn apply_policy(&mut self, object: &mut Value, is_hook: bool) {
-        let is_forced = listed(object, "argocd.argoproj.io/sync-options").any(|it| it == "Force=true");
+        let has = |option| listed(object, "argocd.argoproj.io/sync-options").any(|it| it == option);
+        let is_forced = has("Force=true");
+        // It may have only the fields that it sets in an existing object.
+        let is_partial = ["ServerSideApply=true", "Validate=false"]
+            .into_iter()
+            .all(|it| has(it) || self.policy.has(it));
         let runs_once = is_job(object) || meta::kind(object) == "Pod";
         // Argo CD deletes no CRD, and going back needs its Namespace.
         let is_permanent = defined_kind(object).is_some()
@@ -292,6 +297,7 @@ impl Marker<'_> {
         for (key, value, applies) in [
             (KEEP, "true", is_kept),
             (RECREATE, "true", is_forced),
+            (SKIP_VALIDATING, "true", is_partial),
             (DRIFT, "report", !heals && !runs_once),
         ] {
             if applies {
@@ -302,7 +308,8 @@ impl Marker<'_> {
 
     /// Returns whether all rules that match an object name their fields.
     fn ignore_differences(&mut self, object: &mut Value) -> bool {
-        let (kind, mut pointers) = (meta::gvk(object), Vec::new());
+        let (kind, mut pointers, mut managers) = (meta::gvk(object), Vec::new(), Vec::new());
+        let is_respected = self.policy.has("RespectIgnoreDifferences=true");
         for rule in items(&self.application["spec"]["ignoreDifferences"]) {
             if matches(text(&rule["group"]), &kind.group)
                 && matches(text(&rule["kind"]), &kind.kind)
@@ -311,11 +318,8 @@ impl Marker<'_> {
                     .all(|field| given(&rule[field]).is_none_or(|it| object["metadata"][field] == it))
             {
                 pointers.extend(strings(&rule["jsonPointers"]).map(|it| Some(it.to_owned())));
-                pointers.extend(
-                    strings(&rule["jqPathExpressions"])
-                        .map(pointer)
-                        .chain(items(&rule["managedFieldsManagers"]).map(|_| None)),
-                );
+                pointers.extend(strings(&rule["jqPathExpressions"]).map(pointer));
+                managers.extend(strings(&rule["managedFieldsManagers"]));
             }
         }
         let plain = Vec::from_iter(
@@ -325,13 +329,25 @@ impl Marker<'_> {
                 .map(String::as_str)
                 .filter(|it| it.starts_with('/') && !it.contains([',', ' '])),
         );
-        if plain.len() < pointers.len() {
-            self.warn(object, "ignoreDifferences has more than paths, so all its drift is only reported, and an edit applies all its fields");
+        let has_only_paths = plain.len() == pointers.len() && managers.is_empty();
+        if !has_only_paths {
+            let edit = if plain.len() < pointers.len() {
+                ", and an edit also applies the fields that its jq expressions select"
+            } else {
+                ""
+            };
+            self.warn(
+                object,
+                &format!("ignoreDifferences has more than paths, so all its drift is only reported{edit}"),
+            );
+            if is_respected {
+                meta::set_annotation(object, IGNORE_MANAGERS, &managers.join(","));
+            }
         }
         if let Some(set) = plain
             .iter()
             .find(|it| object.pointer(it).is_some())
-            .filter(|_| !self.policy.has("RespectIgnoreDifferences=true"))
+            .filter(|_| !is_respected)
         {
             self.warn(
                 object,
@@ -342,7 +358,7 @@ impl Marker<'_> {
             let all = Vec::from_iter(listed(object, IGNORE_FIELDS).chain(plain.iter().copied())).join(",");
             meta::set_annotation(object, IGNORE_FIELDS, &all);
         }
-        plain.len() == pointers.len()
+        has_only_paths
     }
 
     /// Adds an object at its wave, and a Job once for each of its phases.

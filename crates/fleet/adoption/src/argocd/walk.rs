@@ -18,7 +18,7 @@ use super::marks::{self, Policy};
 use super::project::Project;
 use super::{API_VERSION, APPLICATION, Cluster, FINALIZER, Instance, PROJECT, SET, matches, set, source};
 use crate::application::MAX_DEPTH;
-use crate::parents::Record;
+use crate::parents::{Record, build_top};
 use crate::request::{clean, normalize};
 use crate::scope::{Memo, Scope, Stop};
 use crate::{
@@ -121,9 +121,11 @@ impl Translator {
             result: Translation::default(),
         };
         let assumed = Object::from(first(root, instance));
-        let part = walk
-            .build(&assumed, instance.local(root), None, walk.scope)
-            .map_err(|it| it.findings().edit(|it| it.below("spec.source")))?;
+        let (scope, local) = (walk.scope, instance.local(root));
+        let part = build_top(scope, local.map(|it| &*it.name), |it| {
+            walk.build(&assumed, local, None, it)
+        })
+        .map_err(|it| it.findings().edit(|it| it.below("spec.source")))?;
         if part.definitions.is_empty() {
             return Err("it has no Application or ApplicationSet of Argo CD"
                 .in_file(&instance.path)
@@ -476,6 +478,7 @@ impl<'a> Walk<'a> {
             Some(SourceFormat::Argocd),
             !policy.prunes() || !application.is_read,
         );
+        application.refuses_to_empty = policy.prunes() && !application.is_read;
         application.gate.approval = application
             .gate
             .approval
@@ -514,7 +517,10 @@ impl<'a> Walk<'a> {
         let is_manual = cluster.is_some() && found.1.gate.approval.is_some();
         let (scope, mut record) = (self.scope, Record::Unknown);
         if let Some(cluster) = cluster.filter(|_| is_stopped || is_manual) {
-            record = scope.inputs.record(&found.0, Some(&cluster.name));
+            record = match scope.inputs.record(&found.0, Some(&cluster.name)) {
+                Record::Assumed if is_stopped => Record::Never,
+                found => found,
+            };
         }
         let own = current
             .as_deref()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleet_api::annotations::RECREATE;
+use fleet_api::annotations::{IGNORE_FIELDS, RECREATE};
 use fleet_api::data::{has_flux_mark, ignore_content, is_skipped_by_flux};
 
 use fleet_api::flux::{NAME_LABEL, NAMESPACE_LABEL};
@@ -164,6 +164,26 @@ pub(super) fn build(
     Ok((built, objects))
 }
 
+/// Leaves an object's labels and annotations to its cluster, except the marks that say how it is delivered and kept.
+fn ignore_metadata(object: &mut Value) {
+    const MARKS: [&str; 4] = [
+        "apps.tombolo.io/",
+        "kustomize.toolkit.fluxcd.io/",
+        "helm.sh/",
+        "argocd.argoproj.io/",
+    ];
+    let mut pointers = Vec::from_iter(meta::annotation(object, IGNORE_FIELDS).map(str::to_owned));
+    for map in ["labels", "annotations"] {
+        let keys = entries(&object["metadata"][map])
+            .map(|it| it.0)
+            .filter(|key| !MARKS.iter().any(|it| key.starts_with(it)));
+        pointers.extend(keys.map(|it| format!("/metadata/{map}/{}", it.replace('/', "~1"))));
+    }
+    if !pointers.is_empty() {
+        meta::set_annotation(object, IGNORE_FIELDS, &pointers.join(","));
+    }
+}
+
 /// Translates the marks on one of those objects, and the Kustomization's settings for it. Returns whether it is applied.
 pub(super) fn translate_marks(definition: &Value, object: &mut Value) -> Result<bool, Finding> {
     let is_namespaced = || {
@@ -181,6 +201,7 @@ pub(super) fn translate_marks(definition: &Value, object: &mut Value) -> Result<
             .at("metadata.namespace"));
     }
     if has_flux_mark(object, "ssa", "IfNotPresent") {
+        ignore_metadata(object);
         ignore_content(object);
     } else if (definition["spec"]["force"] == true || has_flux_mark(object, "force", "enabled"))
         && meta::annotation(object, RECREATE).is_none()

@@ -145,7 +145,8 @@ impl Translator {
         directory: &str,
         inputs: &dyn Inputs,
     ) -> Result<Tree, Findings> {
-        let built = kustomization::bootstrap(directory, &Scope::new(root, reference, inputs, &|_, _| None))
+        let scope = Scope::new(root, reference, inputs, &|_, _| None);
+        let built = crate::parents::build_top(&scope, None, |it| kustomization::bootstrap(directory, it))
             .map_err(Stop::findings)?;
         if !built.objects.iter().any(|it| is_definition(it)) {
             return Err("it has no Kustomization or HelmRelease of Flux".into());
@@ -331,18 +332,18 @@ impl Walk<'_> {
             application.health_checks = health_checks(&found.definition, &manifests.part);
             application.content.parts.push(Arc::clone(&manifests.part));
             application.content.terms.service_account = creator.as_ref().map(Id::to_string);
-            if found.parent.is_none() {
-                self.inventory = Inventory::default();
-            }
         }
         let (current, mut applied) = (built, None);
-        // Flux's flags come from the root's own directory, so nothing goes on without that.
-        if found.parent.is_some() && application.is_read && application.suspended_by.is_none() {
+
+        if application.is_read && application.suspended_by.is_none() {
             application.defines = current.as_ref().map(|it| it.defines());
-        } else if found.parent.is_some() && !is_pending {
+        } else if !is_pending {
             applied = self.build(&found, Some((&name, current.clone()))).ok();
         }
         if let Some(manifests) = applied.as_ref().or(current.as_ref()) {
+            if found.parent.is_none() {
+                self.inventory = Inventory::default();
+            }
             if application.is_read || applied.is_some() {
                 self.inventory.add(&manifests.entries, creator.as_ref());
             }

@@ -402,6 +402,21 @@ impl Application<'_> {
         Ok(checked)
     }
 
+    /// Returns the variants that have an object which the hub refuses, each with the reason.
+    ///
+    /// # Errors
+    /// If the hub does not respond.
+    pub async fn refused_variants(&self, directory: &Directory) -> Result<BTreeMap<String, String>, Error> {
+        let Some(all) = &directory.per_cluster else {
+            return Ok(BTreeMap::new());
+        };
+        let checked = self.check(all, self.place(directory).await?, usize::MAX).await?;
+        Ok(all
+            .iter()
+            .filter_map(|(name, it)| Some((name.clone(), checked.objects(it.as_ref().ok()?).err()?)))
+            .collect())
+    }
+
     /// Returns one template for each object of any directory, and the list of what each directory has.
     async fn unite(
         &self,
@@ -482,7 +497,7 @@ impl Application<'_> {
                             .then(|| as_template(object)),
                     );
                     let content = content.map(|mut it| {
-                        if self.is_left_to_members(&it) {
+                        if Source::view(self.source).root().is_some() {
                             meta::ensure_annotations(&mut it).remove(SKIP_VALIDATING);
                         }
                         it

@@ -85,10 +85,13 @@ pub struct Application<'a> {
 
 impl<'a> Application<'a> {
     pub fn new(hub: &Hub, source: &'a Value) -> Self {
-        let (mut hub, namespace) = (
-            hub.clone().with_validation(FieldValidation::Strict),
-            meta::namespace(source),
-        );
+        // Argo CD lets the API server drop an unknown field.
+        let validation = if fleet_api::terms::replaces_argocd(source) {
+            FieldValidation::Warn
+        } else {
+            FieldValidation::Strict
+        };
+        let (mut hub, namespace) = (hub.clone().with_validation(validation), meta::namespace(source));
         hub.scope = Scope::new(
             Namespaces::FromContext,
             fleet_api::sources::Source::view(source)

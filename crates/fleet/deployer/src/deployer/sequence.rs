@@ -108,6 +108,9 @@ fn is_failure(problem: &Problem) -> bool {
 impl Deployer {
     /// Applies one step after the other, as far as the lower ones are available.
     pub(super) async fn apply_all(&self, work: Work<'_>) -> Pass {
+        if let Some(pass) = Box::pin(self.stop_at_refusal(work)).await {
+            return pass;
+        }
         let description = work.description;
         let all = Vec::from_iter(work.objects.iter().filter_map(Resolved::desired));
         let skipped = match Box::pin(self.skipped_jobs(description, &all)).await {

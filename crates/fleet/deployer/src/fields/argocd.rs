@@ -1,7 +1,8 @@
 //! Passes an object between Argo CD and the deployer, as [`super::flux`] does for Flux. Pure.
 
 use deletion::marks::Origin;
-use fleet_api::annotations::{DRIFT, KEEP, KUBECTL_LAST_APPLIED, ORIGIN, SYNC};
+use fleet_api::annotations::{DRIFT, IGNORE_MANAGERS, KEEP, KUBECTL_LAST_APPLIED, ORIGIN, SYNC};
+use fleet_api::apps::{Description, DescriptionPhase};
 use fleet_api::argocd::{FIELD_MANAGER, HOOK, TRACKING_ID, TRACKING_LABELS, application_of};
 use fleet_api::labels::CREATED_BY;
 use fleet_api::retention::UNTIL;
@@ -143,9 +144,31 @@ pub(crate) fn changed_fields(desired: &Desired, live: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether an object's drift is reported, and not repaired.
-pub(crate) fn only_reports(object: &Value) -> bool {
-    meta::annotation(object, DRIFT) == Some("report") && application_of(object).is_some()
+/// Returns whether an object's drift is reported, and not repaired. Like a sync, a revision repairs it while it is being applied.
+pub(crate) fn only_reports(object: &Value, description: &Value) -> bool {
+    let view = Description::view(description);
+    let is_syncing = !view.is_observed() || view.status().phase() == DescriptionPhase::Pending;
+    meta::annotation(object, DRIFT) == Some("report")
+        && application_of(object).is_some()
+        && (!is_syncing || meta::annotation(object, IGNORE_MANAGERS).is_some())
+}
+
+/// Returns the JSON pointers of the values in a configuration that a manager of [`IGNORE_MANAGERS`] has in the live object.
+pub(crate) fn fields_of_ignored_managers(object: &Value, live: &Value) -> Vec<String> {
+    let Some(managers) = meta::annotation(object, IGNORE_MANAGERS) else {
+        return Vec::new();
+    };
+    let entries = fields::entries(live).filter(|entry| managers.split(',').any(|it| entry["manager"] == it));
+    let paths = entries.flat_map(|it| fields::field_set(it).paths());
+    let pointers = paths.filter_map(|it| Some(fields::format_pointer(&fields::locate(object, &it)?)));
+    // A manager that has created a map or list does not have all that is in it.
+    pointers
+        .filter(|it| {
+            object
+                .pointer(it)
+                .is_some_and(|it| !it.is_object() && !it.is_array())
+        })
+        .collect()
 }
 
 /// Returns the request of `tombolo sync` that an Application's object lacks. As part of its template, it has it applied once.
@@ -157,6 +180,29 @@ pub(crate) fn new_sync<'a>(object: &Value, description: &'a Value) -> Option<&'a
             && !finished::runs_once(&ObjectId::from_object(object))
             && meta::annotation(object, SYNC) != Some(it)
     })
+}
+
+#[test]
+fn an_ignored_manager_keeps_only_its_own_values() {
+    let image = |name: &str| json!({format!("k:{}", json!({"name": name})): {".": {}, "f:image": {}}});
+    let list =
+        |all: &[[&str; 2]]| Value::from_iter(all.iter().map(|it| json!({"name": it[0], "image": it[1]})));
+    for (manager, owned, expected) in [
+        ("mesh", "proxy", "new"),
+        ("mesh", "main", "live"),
+        ("kubectl", "main", "new"),
+    ] {
+        let entry =
+            json!({"manager": manager, "fieldsV1": {"f:data": {".": {}}, "f:containers": image(owned)}});
+        let live = json!({"metadata": {"managedFields": [entry]}, "data": {"a": "live"}, "containers": list(&[["proxy", "live"], ["main", "live"]])});
+        let mut object = json!({"metadata": {"annotations": {IGNORE_MANAGERS: "hpa,mesh"}}, "data": {"a": "new"}, "containers": list(&[["main", "new"]])});
+        fields::carry_over(&mut object, &live);
+        assert_eq!(
+            [&object["containers"][0]["image"], &object["data"]["a"]],
+            [expected, "new"],
+            "{manager} {owned}"
+        );
+    }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use runtime::CancellationToken;
 use runtime::subprocess::{Error, Workspace};
 
 use super::commits::{self, Logged};
-use super::refs::{Refs, SHA256_DIGITS, TAGS, Target};
+use super::refs::{Refs, SHA256_DIGITS, TAGS, Target, is_abbreviation};
 use super::tree::Tree;
 use crate::backend::{Checkout, Remote};
 use crate::tool;
@@ -216,8 +216,31 @@ pub(crate) async fn list(remote: &Remote<'_>) -> Result<Refs, String> {
     }
 }
 
+/// Returns the commit that an abbreviated ID names. No server looks that up, so this downloads the commits of all branches and tags.
+async fn expand(remote: &Remote<'_>, target: &Target) -> Result<Target, String> {
+    let branches = Target::new("+refs/heads/*:refs/heads/*", &target.id);
+    let git = Git::fetch(remote, &branches, &["--tags", "--filter=tree:0"]).await?;
+    let commits = git.run(&["rev-list", "--all"]).await?;
+    match Vec::from_iter(commits.lines().filter(|it| it.starts_with(&target.id)))[..] {
+        [id] => Ok(Target::new("", id)),
+        [] => Err(format!(
+            "{:?} is no branch, tag or commit of the repository",
+            target.id
+        )),
+        _ => Err(format!(
+            "several commit IDs begin with {:?}; use the full one",
+            target.id
+        )),
+    }
+}
+
 /// Fetches a revision. If its ref has moved since it was listed, the result is the newer commit.
 pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checkout, String> {
+    let target = &if is_abbreviation(&target.id) {
+        expand(remote, target).await?
+    } else {
+        target.clone()
+    };
     let git = Git::fetch(remote, target, &["--depth=1"]).await?;
     let log = git
         .run(&["log", "-1", "--format=%H%n%an%n%s", "FETCH_HEAD", "--"])

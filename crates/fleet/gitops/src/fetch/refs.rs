@@ -47,6 +47,11 @@ pub(crate) fn is_commit_id(text: &str) -> bool {
     [SHA1_DIGITS, SHA256_DIGITS].contains(&text.len()) && text.bytes().all(|it| it.is_ascii_hexdigit())
 }
 
+/// Returns whether a text may be the beginning of a commit ID.
+pub(crate) fn is_abbreviation(text: &str) -> bool {
+    (7..SHA1_DIGITS).contains(&text.len()) && text.bytes().all(|it| it.is_ascii_hexdigit())
+}
+
 impl Refs {
     /// Parses the output of `git ls-remote --symref`.
     pub fn parse(listing: &str) -> Self {

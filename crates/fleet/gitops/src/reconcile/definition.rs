@@ -1,5 +1,6 @@
 //! The part of a reconcile that only the application of a root has: its commit and its build come from that root.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::sources::{SYNCED, Spec};
@@ -10,6 +11,7 @@ use machinery::json::text;
 use super::{Pass, Stop};
 use crate::backend::Remote;
 use crate::controller::roots::Published;
+use crate::fetch::refs::Target;
 use crate::plan::status::Reason;
 use crate::plan::{self, Snapshot};
 use crate::roots::releases;
@@ -78,16 +80,45 @@ impl Pass<'_> {
             (Some(published.download.checkout.commit.clone()), Some(true));
         snapshot.build = Some(all.summary(name));
         if self.reconciler.outdated(&all.planned[name]).is_some() {
-            let dependencies = all
-                .prerequisites(name)
-                .filter_map(|it| self.reconciler.outdated(all.planned.get(it)?));
+            let dependencies = all.prerequisites(name).filter_map(|it| {
+                let planned = all.planned.get(it)?;
+                // In the clusters in which that is refused, this one waits for it.
+                self.reconciler
+                    .outdated(planned)
+                    .filter(|it| it.rendered_digest != planned.partial_digest().to_string())
+            });
             snapshot.dependencies.extend(dependencies.map(Arc::new));
         }
+    }
+
+    /// After the hub has refused a build, applies the variants that it accepts. The whole is still retried.
+    pub(super) async fn apply_accepted(&mut self, target: Target, remote: &Remote<'_>) -> Result<(), Stop> {
+        let has_several = |it: &Arc<Published>| it.applications.planned[&self.key.name].directories.len() > 1;
+        let Some(published) = self.published.clone().filter(has_several) else {
+            return Ok(());
+        };
+        let mut snapshot = self.snapshot(target);
+        self.add_root_facts(&published, &mut snapshot);
+        self.build_from_root(&published, &BTreeMap::new(), &mut snapshot)
+            .await?;
+        let whole = self.build.take().unwrap_or_default().directory;
+        let refused = self.application()?.refused_variants(&whole).await?;
+        if refused.is_empty() || whole.selected.iter().all(|it| refused.contains_key(it)) {
+            return Ok(());
+        }
+        self.build_from_root(&published, &refused, &mut snapshot).await?;
+        let digest = published.applications.planned[&self.key.name].partial_digest();
+        snapshot
+            .build
+            .iter_mut()
+            .for_each(|it| it.digest = digest.to_string());
+        self.follow_plan(remote, &mut snapshot).await
     }
 
     pub(super) async fn build_from_root(
         &mut self,
         published: &Published,
+        refused: &BTreeMap<String, String>,
         snapshot: &mut Snapshot<'_>,
     ) -> Result<(), Stop> {
         let (all, name) = (&published.applications, &self.key.name);
@@ -100,9 +131,11 @@ impl Pass<'_> {
             }
         }
         let (build, known) = (
-            self.build.insert(all.build(name, &stored, &given)),
+            self.build
+                .insert(all.build_without(name, &stored, &given, refused)),
             all.summary(name).warnings.len(),
         );
+        snapshot.has_objects = true;
         if snapshot.is_corrected() {
             snapshot.corrections = releases::corrections(&build.directory, &stored);
         }

@@ -227,8 +227,9 @@ impl<'a> Pass<'a> {
 
     async fn gather_build(&mut self, snapshot: &mut Snapshot<'_>) -> Result<(), Stop> {
         if let Some(published) = self.published.clone() {
-            snapshot.has_objects = true;
-            return self.build_from_root(&published, snapshot).await;
+            return self
+                .build_from_root(&published, &Default::default(), snapshot)
+                .await;
         }
         let (attempt, reconciler, source) = (self.attempt(), self.reconciler, self.source);
         let checkout = &self.download().checkout;

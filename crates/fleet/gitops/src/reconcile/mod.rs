@@ -301,7 +301,15 @@ impl<'a> Pass<'a> {
             self.add_root_facts(published, &mut snapshot);
         }
         match self.follow_plan(remote, &mut snapshot).await {
-            Err(Stop::Failed(cause)) => return Err(self.back_off(snapshot.target, cause).into()),
+            Err(Stop::Failed(cause)) => {
+                if cause.reason == Reason::ApplyFailed {
+                    // The first cause is the one to report.
+                    Box::pin(self.apply_accepted(snapshot.target.clone(), remote))
+                        .await
+                        .ok();
+                }
+                return Err(self.back_off(snapshot.target, cause).into());
+            }
             result => result?,
         }
         (

@@ -25,7 +25,7 @@ pub(crate) use self::address::{Address, submodule_url};
 pub(crate) use self::cache::{Attempt, Cache};
 use self::request::{Fetched, Request, Resource};
 use crate::fetch::credentials::Credentials;
-use crate::fetch::refs::{Target, is_commit_id};
+use crate::fetch::refs::{Target, is_abbreviation, is_commit_id};
 use crate::fetch::tree::{MAX_BYTES, Tree};
 
 const MAX_REDIRECTS: usize = 10;
@@ -349,7 +349,12 @@ impl Remotes {
         let (Fetched::Refs(refs), address) = (self.fetch_url(&resource, url)?, Address::parse(url)?) else {
             return Err(unauthorized());
         };
-        refs.resolve(reference, "").within(address)
+        match refs.resolve(reference, "") {
+            Err(_) if is_abbreviation(reference) && resource == Resource::Refs => {
+                Ok(Target::new("", &reference.to_lowercase()))
+            }
+            resolved => resolved.within(address),
+        }
     }
 
     /// Returns a commit of another repository, with the ref that names it. An empty `reference` is the default branch.
@@ -388,7 +393,7 @@ impl Remotes {
         let has_changed = |(input, id): &(&Input, &String)| {
             let fetched = match input {
                 Input::Repository { url, reference } => {
-                    return !self.target(url, reference).is_ok_and(|it| it.id == **id);
+                    return !self.target(url, reference).is_ok_and(|it| id.starts_with(&it.id));
                 }
                 Input::Chart { version, .. } if is_exact(version) => return false,
                 Input::Chart { repo, name, version } => self.chart(repo, name, version),

@@ -113,7 +113,7 @@ async fn no_response_leads_a_request_or_a_credential_to_another_host() {
         assert_eq!(*with(3).await.unwrap(), *b"content");
         assert!(!other.requests.locked().concat().contains("Bearer"));
         assert_eq!(
-            with(2).await,
+            with(2).await.map_err(|it| it.to_string()),
             Err(error),
             "the cache must not widen what is allowed"
         );

@@ -75,6 +75,11 @@ impl Planned {
         [&self.holds, &self.partial_holds].into_iter().cloned().collect()
     }
 
+    /// Returns the digest of its build without the variants that the hub refuses.
+    pub(crate) fn partial_digest(&self) -> Digest {
+        Digest::from_bytes(self.digest.hex().as_bytes())
+    }
+
     /// Returns whether its Source has the planned path and clusters.
     pub(crate) fn is_written(&self, live: &Value) -> bool {
         let [planned, live] = [&self.source, live].map(|it| Source::view(it).spec());
@@ -271,11 +276,16 @@ impl Applications {
             let content = match self.presence(directory, name, ancestors) {
                 Presence::Defined(it) if it.holds.is_empty() && it.suspended_by.is_none() => {
                     Some(if self.is_argocd() {
-                        Fingerprint::of(&(
+                        let own = Fingerprint::of(&(
                             it.content.fingerprint,
                             &it.content.terms.namespaced_kinds,
                             &it.gate,
-                        ))
+                        ));
+                        if it.refuses_to_empty {
+                            Fingerprint::of(&own)
+                        } else {
+                            own
+                        }
                     } else if let Some(clusters) = self.expansion.clusters.get(directory) {
                         Fingerprint::of(&(it.content.fingerprint, clusters))
                     } else {
@@ -437,6 +447,9 @@ impl Applications {
         let current = live.is_null().then(|| TRANSLATION.to_string());
         if let Some(first) = meta::annotation(live, FIRST_TRANSLATION).or(current.as_deref()) {
             meta::set_annotation(&mut source, FIRST_TRANSLATION, first);
+        }
+        if self.is_argocd() {
+            meta::set_annotation(&mut source, fleet_api::terms::REPLACES, "argocd");
         }
         if !self.definers.is_empty() {
             meta::set_annotation(&mut source, default_project::DEFINED_BY, &self.definers.join(","));

@@ -154,6 +154,11 @@ impl Inputs for Directory<'_> {
         self.has_read_records.store(true, Ordering::Relaxed);
         self.records.get(application, cluster.unwrap_or(self.key))
     }
+
+    fn top_record(&self, cluster: Option<&str>) -> Record<'_> {
+        self.has_read_records.store(true, Ordering::Relaxed);
+        self.records.top(cluster.unwrap_or(self.key))
+    }
 }
 
 /// Returns all directories that a root's path can name.

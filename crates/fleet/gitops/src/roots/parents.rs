@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use adoption::parents::{Applied, Record};
 use adoption::{Application, Fingerprint};
 use fleet_api::roots::FIRST_TRANSLATION;
+use fleet_api::sources::Source;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -28,20 +29,44 @@ fn read(source: &Value) -> Option<ByDirectory> {
 
 /// The records of a root's applications, without the empty ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Records(BTreeMap<String, Option<ByDirectory>>);
+pub(crate) struct Records {
+    all: BTreeMap<String, Option<ByDirectory>>,
+    /// Those of them that have no parent.
+    tops: Vec<String>,
+    /// Whether a parent of Argo CD without a record counts as synced.
+    pub(crate) assumes_sync: bool,
+}
 
 impl Records {
     pub(crate) fn new(live: &BTreeMap<String, Live>) -> Self {
         let all = live.iter().map(|(name, it)| (name, read(&it.source)));
-        Self(
+        let all = BTreeMap::from_iter(
             all.filter(|it| it.1.as_ref().is_none_or(|it| !it.is_empty()))
-                .map(|it| (it.0.clone(), it.1))
-                .collect(),
-        )
+                .map(|it| (it.0.clone(), it.1)),
+        );
+        let is_top = |name: &&String| {
+            Source::view(&live[*name].source)
+                .spec()
+                .definition()
+                .ancestors()
+                .is_empty()
+        };
+        Self {
+            tops: all.keys().filter(is_top).cloned().collect(),
+            all,
+            assumes_sync: false,
+        }
+    }
+
+    pub(super) fn top(&self, directory: &str) -> Record<'_> {
+        let mut all = self.tops.iter().map(|it| self.get(it, directory));
+        all.find(|it| matches!(it, Record::Applied(_)))
+            .unwrap_or(Record::Never)
     }
 
     pub(super) fn get(&self, application: &str, directory: &str) -> Record<'_> {
-        match self.0.get(application) {
+        match self.all.get(application) {
+            None if self.assumes_sync => Record::Assumed,
             None => Record::Never,
             Some(None) => Record::Unknown,
             Some(Some(all)) => all.get(directory).map_or(Record::Never, Record::Applied),

@@ -52,6 +52,13 @@ fn delivered<'a>(stored: &'a Directories, directory: &str) -> BTreeSet<&'a Feed>
     feeds.collect()
 }
 
+fn failure(message: String) -> Hold {
+    Hold {
+        message,
+        fails_wave: true,
+    }
+}
+
 fn stand_in(feed: &Feed) -> Object {
     json!({"apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name}}).into()
 }
@@ -178,6 +185,30 @@ impl Applications {
         Some(json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": metadata, "spec": spec}).into())
     }
 
+    /// Returns an object that a stored directory delivers, and that no application has there now.
+    fn unwanted<'a>(&self, stored: &'a Directories, directory: &str) -> Option<&'a Feed> {
+        let tree = self.expansion.directories.get(directory)?.as_ref().ok()?;
+        let wanted = tree
+            .values()
+            .flat_map(|it| &it.content.parts)
+            .flat_map(|it| &it.objects);
+        let wanted = BTreeSet::from_iter(wanted.map(|it| Feed::from_object(it).identity_text()));
+        let own = stored
+            .directories
+            .get(directory)?
+            .objects
+            .iter()
+            .filter_map(|it| stored.objects.get(*it));
+        let is_hook = |it: &Value| machinery::meta::annotation(it, fleet_api::argocd::HOOK).is_some();
+        own.filter(|it| {
+            it.content
+                .as_ref()
+                .is_some_and(|it| !is_hook(it) && !fleet_api::data::is_marked(it))
+        })
+        .map(|it| &it.feed)
+        .find(|it| !wanted.contains(&it.identity_text()))
+    }
+
     /// Adds the objects of one directory to `members`. `earlier` starts with what the hub has of the application.
     fn fill(
         &self,
@@ -189,10 +220,7 @@ impl Applications {
         [objects, skipped]: [&mut Distinct; 2],
     ) -> Result<(), Hold> {
         let (definition, stored) = (&self.planned[name].definition, earlier[0]);
-        let failure = |message| Hold {
-            message,
-            fails_wave: true,
-        };
+
         let (is_kept, release_hold) = match self.presence(directory, name, &definition.ancestors) {
             Presence::Unknown(reason) => return Err(failure(reason.to_string())),
             Presence::Absent => (is_orphaned(name, definition, directory, &self.expansion), None),
@@ -201,6 +229,12 @@ impl Applications {
                     return Err(format!("{suspended} is suspended").into());
                 } else if let Some(hold) = application.holds.first() {
                     return Err(failure(hold.to_string()));
+                } else if application.refuses_to_empty
+                    && let Some(feed) = self.unwanted(stored, directory)
+                {
+                    return Err(failure(format!(
+                        "it has no objects, so {feed} would be pruned with all others; if that is intended, set spec.syncPolicy.automated.allowEmpty"
+                    )));
                 }
                 for part in &application.content.parts {
                     for object in &part.objects {
@@ -245,13 +279,28 @@ impl Applications {
 
     /// Returns what a planned application applies. `stored` is what the hub has of it, and `given` of its [givers](Self::givers).
     pub fn build(&self, name: &str, stored: &Directories, given: &[Directories]) -> Build {
+        self.build_without(name, stored, given, &BTreeMap::new())
+    }
+
+    /// Like [`Self::build`], and holds the variants that are `refused`, each with the reason.
+    pub(crate) fn build_without(
+        &self,
+        name: &str,
+        stored: &Directories,
+        given: &[Directories],
+        refused: &BTreeMap<String, String>,
+    ) -> Build {
         let earlier = Vec::from_iter([stored].into_iter().chain(given));
         let (planned, rollout) = (&self.planned[name], self.rollout(name));
         let (mut objects, mut skipped, mut results) =
             (Distinct::default(), Distinct::default(), BTreeMap::new());
         let mut all = Directory {
             warnings: self.summary(name).warnings,
-            input_digest: Some(planned.digest.clone()),
+            input_digest: Some(if refused.is_empty() {
+                planned.digest.clone()
+            } else {
+                planned.partial_digest()
+            }),
             ..Directory::default()
         };
         for directory in self.expansion.directories.keys() {
@@ -266,14 +315,18 @@ impl Applications {
                 ..Members::default()
             };
             let mut filled = members.clone();
-            match self.fill(
-                name,
-                directory,
-                &earlier,
-                &mut filled,
-                &mut all,
-                [&mut objects, &mut skipped],
-            ) {
+            let result = match refused.get(directory) {
+                Some(reason) => Err(failure(reason.clone())),
+                None => self.fill(
+                    name,
+                    directory,
+                    &earlier,
+                    &mut filled,
+                    &mut all,
+                    [&mut objects, &mut skipped],
+                ),
+            };
+            match result {
                 Ok(()) => {
                     all.selected.extend(planned.directories.get(directory).cloned());
                     members = filled;

@@ -228,7 +228,9 @@ async fn build(
         ));
     }
     fetched.target.reference = applied.resolved_ref().to_owned();
-    let all = fetched.expand(hub, root).await?;
+    let all = fetched
+        .expand(hub, root, crate::ManualParents::AsRecorded)
+        .await?;
     let mut problems = all.problems.clone();
     let hold = |name: &str| {
         Some(

@@ -132,6 +132,14 @@ impl Findings {
                 );
                 return Ok(reply(template, &[warning]));
             }
+            Verdict::Tolerated(cluster) => {
+                let feed = Feed::from_object(&template);
+                let warning = format!(
+                    "{feed} is invalid by the defaults of Kubernetes 1.{}; cluster {cluster:?} accepts it, and others may not",
+                    builtin::KUBERNETES_MINOR
+                );
+                return Ok(reply(template, &[warning]));
+            }
             Verdict::Refused(message) => (
                 self.unknown.iter().any(|it| !message.contains(it)),
                 message.clone(),

@@ -4,7 +4,7 @@
 //! `skip-authorization` or a [Team](super::teams) owns the template's namespace. The object is then validated in this
 //! process, so the hub cluster's admission, quotas and allocators play no part. A server-side dry run is used only where
 //! the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation. What
-//! Kubernetes' rules refuse here, a [newer](super::newer) member cluster may still accept.
+//! Kubernetes' rules refuse here, a [member cluster](super::newer) may still accept.
 
 use fleet_api::annotations::SKIP_VALIDATING;
 use fleet_api::apps::Manifest;
@@ -88,7 +88,10 @@ impl Shadow {
             }
             (Source::Discovery, None) if is_kubernetes => match self.verdict(ctx, &object).await? {
                 Verdict::Refused(_) => Findings::unknown_kind(&object),
-                Verdict::NotAsked | Verdict::NoAnswer(_) | Verdict::Accepted { .. } => {
+                Verdict::NotAsked
+                | Verdict::NoAnswer(_)
+                | Verdict::Tolerated(_)
+                | Verdict::Accepted { .. } => {
                     return as_written(object, Vec::new());
                 }
             },

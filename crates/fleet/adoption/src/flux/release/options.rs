@@ -2,7 +2,7 @@
 
 use fleet_api::annotations::{DRIFT, IGNORE_FIELDS};
 use fleet_api::apps::{Remediation, RemediationStrategy};
-use fleet_api::releases::Release;
+use fleet_api::releases::{Release, SKIPS_TEST_REMEDIATION};
 use machinery::json::{entries, items, strings, text};
 use machinery::{duration, meta};
 use serde_json::{Value, json};
@@ -58,11 +58,19 @@ pub(super) fn add_tests(spec: &Value, chart: &mut Value, release: &mut Release) 
     if test["enable"] != true {
         return Ok(());
     }
-    let ignores = |operation: &str| {
+    let is_ignored = test["ignoreFailures"] == true;
+    let skips_remediation = |operation: &str| {
         spec[operation]["remediation"]["ignoreTestFailures"]
             .as_bool()
-            .unwrap_or(test["ignoreFailures"] == true)
+            .unwrap_or(is_ignored)
     };
+    let ignores = |operation: &str| is_ignored && skips_remediation(operation);
+    for operation in ["install", "upgrade"]
+        .into_iter()
+        .filter(|it| !is_ignored && skips_remediation(it))
+    {
+        release.options.entry(operation.to_owned()).or_default()[SKIPS_TEST_REMEDIATION] = json!(true);
+    }
     chart["spec"]["test"] = json!({"enable": true, "ignoreFailures": ignores("upgrade"), "timeoutSeconds": common(spec, "test")?["timeoutSeconds"]});
     if test["filters"][0].is_object() {
         chart["spec"]["test"]["filters"] = test["filters"].clone();

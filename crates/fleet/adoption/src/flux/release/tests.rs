@@ -155,7 +155,7 @@ fn tests_patches_and_remediation_are_options_of_the_helm_chart() {
         "/spec/installRemediation",
         "null",
     );
-    let test = "test: {enable: true, timeout: 1m}, install: {remediation: {ignoreTestFailures: true}}";
+    let test = "test: {enable: true, timeout: 1m, ignoreFailures: true}, upgrade: {remediation: {ignoreTestFailures: false}}";
     check(
         test,
         "/spec/test",

@@ -57,11 +57,8 @@ impl Pass<'_> {
         } else {
             Operation::Upgrade
         };
-        if HelmOptions::view(&operation.spec(&self.release))
-            .test()
-            .ignore_failures()
-            == Some(true)
-        {
+        let spec = operation.spec(&self.release);
+        if HelmOptions::view(&spec).test().ignore_failures() == Some(true) {
             return Ok(Some(message));
         }
         self.failed_test = outcome.test;
@@ -69,7 +66,7 @@ impl Pass<'_> {
             reason: reasons::TEST_FAILED,
             message,
         };
-        if is_new {
+        if is_new && spec[fleet_api::releases::SKIPS_TEST_REMEDIATION] != true {
             return Err(Box::pin(self.remediate(operation, &stored.target(), failure)).await);
         }
         Err(self.exhausted().unwrap_or(PassError::Failed(failure)))

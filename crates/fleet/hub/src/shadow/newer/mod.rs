@@ -1,6 +1,7 @@
-//! Lets the member clusters that run a newer Kubernetes decide about the templates that the built-in tables refuse.
+//! Lets the member clusters decide about the templates that the built-in tables refuse. They may run a newer Kubernetes, or
+//! have a feature gate.
 //!
-//! [`kinds`] learns their new kinds, [`recipients`] finds the clusters that may be asked about a template, and [`verdict`]
+//! [`kinds`] learns the new kinds, [`recipients`] finds the clusters that may be asked about a template, and [`verdict`]
 //! asks them. The caller's permissions are checked before, on the hub.
 
 pub(super) mod kinds;

@@ -7,7 +7,7 @@ use fleet_api::clusters;
 use fleet_api::feed::Feed;
 use fleet_api::teams::{self, Bounds};
 use machinery::selector::LabelSelector;
-use machinery::{ApiError, builtin, meta};
+use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
 use crate::shadow::{Context, Shadow};
@@ -32,16 +32,14 @@ pub(super) struct Recipients {
 }
 
 impl Shadow {
-    /// Returns the newest version first, and nothing if the fleet has no newer cluster.
+    /// Returns the newest version first.
     pub(super) async fn recipients(
         &self,
         ctx: &Context<'_>,
         feed: &Feed,
     ) -> Result<Vec<Recipients>, ApiError> {
         let (all, mut found) = (self.members.clusters.by_version().await?, Vec::new());
-        if all.keys().all(|it| *it <= builtin::KUBERNETES_MINOR) {
-            return Ok(found);
-        }
+
         let tenancy = self.client.tenancy().await?;
         for subscription in self.deliverers(ctx, feed).await? {
             let Ok(owner) = tenancy.admit(meta::namespace(&subscription), [feed]) else {

@@ -1,4 +1,4 @@
-//! Dry-runs a template in member clusters, once for each content, Team and minor version.
+//! Dry-runs a template in member clusters, once for each content, Team, and newer minor version or other cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -27,6 +27,8 @@ use crate::shadow::{Context, Shadow};
 const DEADLINE: Duration = Duration::from_secs(20);
 /// How many clusters of one version, and how many other namespaces, are tried.
 const ATTEMPTS: usize = 3;
+/// How many clusters are asked that are not newer, and may differ in their feature gates.
+const GATE_ATTEMPTS: usize = 16;
 /// A refusal may end when a feature gate is enabled.
 const REFUSAL_TTL: Duration = Duration::from_mins(10);
 const CACHE_BYTES: usize = 4 << 20;
@@ -39,6 +41,8 @@ pub(crate) enum Verdict {
     NotAsked,
     Refused(String),
     NoAnswer(String),
+    /// This cluster accepts it, and is not newer.
+    Tolerated(String),
     /// `older` counts the clusters that would get it too, and are not newer.
     Accepted {
         older: usize,
@@ -100,7 +104,32 @@ impl Shadow {
                 });
             }
         }
-        Ok(verdict)
+        // Each is asked by itself, and their refusals add nothing to the hub's.
+        let alone = older.iter().flat_map(|all| {
+            all.clusters
+                .iter()
+                .filter(|it| is_ready(it))
+                .map(|it| Recipients {
+                    minor: all.minor,
+                    team: all.team.clone(),
+                    clusters: vec![it.clone()],
+                })
+        });
+        let (resource, object) = (&resource, &object);
+        let asked = Vec::from_iter(alone.take(GATE_ATTEMPTS).map(|it| async move {
+            let name = meta::name(&it.clusters[0]).to_owned();
+            matches!(
+                self.ask(it, resource, object, deadline).await,
+                Verdict::Accepted { .. }
+            )
+            .then_some(name)
+        }));
+        let tolerant = futures::future::join_all(asked)
+            .await
+            .into_iter()
+            .flatten()
+            .next();
+        Ok(tolerant.map_or(verdict, Verdict::Tolerated))
     }
 
     async fn ask(
@@ -116,7 +145,12 @@ impl Shadow {
             mut clusters,
         } = recipients;
         let team_name = team.as_ref().map_or("", |it| &it.team);
+        let only = clusters
+            .first()
+            .filter(|_| minor <= builtin::KUBERNETES_MINOR)
+            .map_or("", |it| meta::uid(it));
         let key = cache::key(&[
+            only.as_bytes(),
             object.to_string().as_bytes(),
             team_name.as_bytes(),
             &minor.to_be_bytes(),

@@ -18,9 +18,10 @@ use super::*;
 
 const WAY_OUT: &str = "skip-validating";
 
-/// An API server with the kind `Future.batch` and no namespace `plain`. It answers a create by the object's name, and records it.
-#[derive(Clone, Default)]
-struct Member(Arc<Mutex<Vec<String>>>);
+/// An API server with the kind `Future.batch` and no namespace `plain`. It answers a create by its minor version and the object's
+/// name, and records it.
+#[derive(Clone)]
+struct Member(Arc<Mutex<Vec<String>>>, u8);
 
 impl Member {
     async fn answer(&self, request: Request<Incoming>) -> Result<Value, ApiError> {
@@ -49,6 +50,8 @@ impl Member {
             .push(format!("{user} in {}", meta::namespace(&object)));
         match (meta::namespace(&object), meta::name(&object)) {
             ("plain", _) => Err(ApiError::not_found("", "namespaces", "plain")),
+            (_, "scaled-to-zero") if self.1 == 33 => Ok(object),
+            _ if self.1 <= 34 => Err(ApiError::bad_request("unknown field")),
             (_, "typo") => Err(ApiError::bad_request("unknown field")),
             (_, "forbidden") => Err(ApiError::new(machinery::Reason::Forbidden, "no")),
             (_, "gated") => Ok(deployment("gated")),
@@ -116,7 +119,10 @@ impl Fixture {
             format!("https://hub/apis/proxies.clusternet.io/v1alpha1/sockets/{id}"),
             &id,
         );
-        let (hub, member) = (Arc::new(crate::proxy::ToHub(self.hub.clone())), Member::default());
+        let (hub, member) = (
+            Arc::new(crate::proxy::ToHub(self.hub.clone())),
+            Member(Arc::default(), minor),
+        );
         tokio::spawn(client::run(
             config,
             hub,
@@ -146,7 +152,7 @@ fn newer(name: &str) -> Value {
 #[tokio::test(start_paused = true)]
 async fn a_selected_newer_cluster_decides_once_with_the_identity_that_applies() {
     let fixture = Fixture::with_teams().await;
-    let (old, new) = (fixture.join(34).await, fixture.join(37).await);
+    let (_, new) = (fixture.join(34).await, fixture.join(37).await);
     let (all, older) = (json!({}), json!({"matchLabels": {"minor": "34"}}));
     let narrow = json!({"spec": {"clusterSelector": older}});
     fixture
@@ -240,7 +246,25 @@ async fn a_selected_newer_cluster_decides_once_with_the_identity_that_applies() 
         fixture.check(user, "POST", &path, &object, expected).await;
         assert_eq!(new.take_requests(), requests, "{user} {path} {object}");
     }
-    assert_eq!(old.take_requests(), "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_selected_cluster_may_have_the_feature_gate() {
+    let fixture = Fixture::with_teams().await;
+    let (gated, _) = (fixture.join(33).await, fixture.join(34).await);
+    let (all, other) = (json!({}), json!({"matchLabels": {"minor": "34"}}));
+    for (selector, object, expected, requests) in [
+        (&all, deployment("web"), "allowed", ""),
+        (&other, newer("scaled-to-zero"), WAY_OUT, ""),
+        (&all, newer("scaled-to-zero"), "allowed", "deployer in shop"),
+        (&other, newer("scaled-to-zero"), WAY_OUT, ""),
+        (&all, newer("typo"), WAY_OUT, "deployer in shop"),
+        (&all, newer("typo"), WAY_OUT, ""),
+    ] {
+        let path = format!("{SHADOW}{DEPLOYMENTS}{}", planned("default", selector));
+        fixture.check("admin", "POST", &path, &object, expected).await;
+        assert_eq!(gated.take_requests(), requests, "{selector} {object}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,6 +10,7 @@ mod install_hooks;
 mod migration;
 mod releases;
 mod remotes;
+mod roots;
 mod secrets;
 mod sources;
 mod steps;
