@@ -46,6 +46,8 @@ pub(crate) fn message(error: &Error) -> String {
         } => {
             format!("{title} is still terminating after {limit:?} (--timeout), and waits for {blocker}")
         }
+        Error::Unreported { .. } => format!("{error} (--timeout)"),
+        Error::Unfinished { name, .. } => format!("{error} (--timeout); see `tombolo status {name}`"),
         Error::History(error) => crate::history::message(error),
         Error::Rollout(error) => crate::rollout::message(error),
         Error::Metadata(error) => crate::metadata::message(error),

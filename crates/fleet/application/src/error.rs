@@ -112,9 +112,9 @@ pub enum Error {
     ManagedBySource(String),
     #[error("cannot delete {title}: subscription {user:?} uses it; remove it from the feeds first")]
     InUse { title: String, user: String },
-    #[error("the controllers have not reported on {title} within {limit:?} (--timeout)")]
+    #[error("the controllers have not reported on {title} within {limit:?}")]
     Unreported { title: String, limit: Duration },
-    #[error("Source {name} has not finished within {limit:?} (--timeout); see `tombolo status {name}`")]
+    #[error("Source {name} has not finished within {limit:?}")]
     Unfinished { name: String, limit: Duration },
     #[error("{title} is still terminating after {limit:?}, and waits for {blocker}")]
     StillTerminating {

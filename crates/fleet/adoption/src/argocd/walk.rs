@@ -517,10 +517,10 @@ impl<'a> Walk<'a> {
         let is_manual = cluster.is_some() && found.1.gate.approval.is_some();
         let (scope, mut record) = (self.scope, Record::Unknown);
         if let Some(cluster) = cluster.filter(|_| is_stopped || is_manual) {
-            record = match scope.inputs.record(&found.0, Some(&cluster.name)) {
-                Record::Assumed if is_stopped => Record::Never,
-                found => found,
-            };
+            record = scope.inputs.record(&found.0, Some(&cluster.name));
+            if is_stopped && matches!(record, Record::Assumed) {
+                record = Record::Never;
+            }
         }
         let own = current
             .as_deref()

@@ -218,6 +218,11 @@ pub fn missing_flags(root: &Value, tree: &Tree, controllers: &[Value]) -> Vec<St
     flags.into_iter().flatten().collect()
 }
 
+/// Returns the branch that a GitRepository names.
+pub fn branch(repository: &Value) -> Option<&str> {
+    repository["spec"]["ref"]["branch"].as_str()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -60,7 +60,7 @@ pub(super) async fn check(member: &Member, tree: &Tree, target: &Target) -> Resu
         .await
         .map_err(describe)?
         .unwrap_or_default();
-    if let Some(branch) = repository["spec"]["ref"]["branch"].as_str()
+    if let Some(branch) = adoption::flux::live::branch(&repository)
         && target
             .reference
             .strip_prefix("refs/heads/")
