@@ -59,8 +59,8 @@ pub(crate) struct Intent {
     pub(crate) marks: Vec<(Key, Mark)>,
     pub(crate) deleted_by_others: Vec<Key>,
     pub(crate) promises: Promises,
-    /// What the commits had that were made while the second member was offline. Nothing has waited for them, so either member may
-    /// get one of them late.
+    /// What the commits had that were made while the second member was offline, or with a typo. Nothing has waited for them, so
+    /// either member may get one of them late.
     pub(crate) missed: Vec<Item>,
     pub(crate) is_offline: bool,
 }

@@ -145,11 +145,16 @@ impl Planner<'_> {
                 }
                 during.missed.extend(intent.wanted.iter().cloned());
             }
+            if matches!(self.state.defect, Some(Defect::Typo(_))) {
+                during.missed.extend(self.state.items.iter().cloned());
+            }
             after.missed.clone_from(&during.missed);
             (during.promises, after.promises) = (promises.clone(), promises);
             return;
         };
-        let is_failed = |it: &&Item| it.place.app == failed;
+        // A typo holds the parent, and a child that exists still follows its files.
+        let follows = matches!(next.defect, Some(Defect::Typo(_))) && self.state.apps.contains(&failed);
+        let is_failed = |it: &&Item| it.place.app == failed && !follows;
         let (own, others): (Vec<&Item>, Vec<&Item>) = next.items.iter().partition(is_failed);
         let earlier = before.iter().filter(|old| {
             is_failed(old) || own.iter().any(|it| it.key == old.key) || !has(&next.items, &old.key)
