@@ -1,4 +1,4 @@
-//! The credentials in a Source's Secret, under the keys that Flux uses.
+//! The credentials in a Source's Secret, under the keys that Flux or Argo CD uses.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +25,14 @@ const KEYS: [&str; 14] = [
     "githubAppBaseURL",
 ];
 
+/// The keys that Argo CD calls otherwise.
+const ARGOCD_KEYS: [(&str, &str); 4] = [
+    ("identity", "sshPrivateKey"),
+    ("tls.crt", "tlsClientCertData"),
+    ("tls.key", "tlsClientCertKey"),
+    ("githubAppBaseURL", "githubAppEnterpriseBaseUrl"),
+];
+
 /// Returns all entries of a Secret as text.
 pub(crate) fn texts(secret: &Value) -> Result<Vec<(&str, String)>, String> {
     machinery::json::entries(&secret["data"])
@@ -44,10 +52,18 @@ impl Credentials {
     pub(crate) fn from_secret(secret: &Value) -> Result<Self, String> {
         let mut values = BTreeMap::new();
         for key in KEYS {
-            let Some(bytes) = fleet_api::secret::bytes(secret, key) else {
+            let alias = ARGOCD_KEYS.iter().find(|it| it.0 == key).map(|it| it.1);
+            let read = |name| {
+                Some((
+                    name,
+                    fleet_api::secret::bytes(secret, name).filter(|it| !it.is_empty())?,
+                ))
+            };
+            let Some((name, bytes)) = [key].into_iter().chain(alias).find_map(read) else {
                 continue;
             };
-            let text = application::decode_text(&bytes).map_err(|problem| format!("key {key}: {problem}"))?;
+            let text =
+                application::decode_text(&bytes).map_err(|problem| format!("key {name}: {problem}"))?;
             let text = text.replace("\r\n", "\n").trim_end_matches('\n').to_owned();
             if matches!(key, "username" | "password" | "bearerToken") && text.contains(char::is_control) {
                 return Err(format!("key {key} must be one line"));
@@ -137,6 +153,17 @@ impl Credentials {
 mod tests {
 
     use super::*;
+
+    #[test]
+    fn the_keys_of_argo_cd_are_read_as_those_of_flux() {
+        let read = |key: &str| {
+            Credentials::from_secret(&json!({"data": {key: fleet_api::secret::encode("value")}})).unwrap()
+        };
+        for (flux, argocd) in ARGOCD_KEYS {
+            assert!(read(flux) == read(argocd), "{argocd}");
+            assert_eq!(read(argocd).get(flux), Some("value"));
+        }
+    }
 
     #[test]
     fn passwords_are_read_as_they_are_saved_and_masked() {
