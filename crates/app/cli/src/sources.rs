@@ -12,7 +12,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::Error;
-pub use crate::plan::new_source::{DryRunOutput, dry_run};
+pub use crate::plan::new_source::{DryRunOptions, DryRunOutput, dry_run};
 pub use application::source::{Application, Operation, await_report, of_subscription};
 use fleet_client::sanitize;
 use fleet_client::{Hub, SubscriptionName};

@@ -4,9 +4,8 @@ use std::io::Write;
 use std::sync::Arc;
 
 use application::subscription::ClusterSelector;
-use cli::GetOptions;
-use cli::sources::DryRunOutput;
-use cli::sources::Operation;
+use cli::sources::{DryRunOptions, Operation};
+use cli::{Confirm, GetOptions};
 use clock::Env;
 use fleet_client::resolve::Target;
 use gitops::LocalRepositories;
@@ -62,30 +61,28 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
             return Ok(cli::get(&hub_in(&hub, &namespaces).await?, &targets, &options, out).await?);
         }
         SourceCommand::Add(args) => {
+            let output = args.dry_run_output();
             let operation = Operation::Add {
                 spec: args.spec()?,
                 to: args.to.or(args.to_all.then(ClusterSelector::all)),
             };
             if args.dry_run {
                 let hub = hub_in(&args.target.hub, &args.target.namespace).await?;
-                let helm = helm_with(args.credential_helper);
-                let output = if args.build_only {
-                    DryRunOutput::Objects {
-                        show_secrets: args.show_secrets,
-                    }
-                } else {
-                    DryRunOutput::Changes
-                };
-                return Ok(cli::sources::dry_run(
-                    &hub,
-                    &args.target.name,
-                    operation,
+                let options = DryRunOptions {
                     output,
-                    helm,
-                    Env::system().now(),
-                    out,
-                )
-                .await?);
+                    confirm: if args.build_only {
+                        Confirm::Skip
+                    } else {
+                        Confirm::on_terminal(&[])
+                    },
+                    arguments: std::env::args_os()
+                        .skip(1)
+                        .map(|it| it.to_string_lossy().into_owned())
+                        .collect(),
+                    helm: helm_with(args.credential_helper),
+                    now: Env::system().now(),
+                };
+                return Ok(cli::sources::dry_run(&hub, &args.target.name, operation, &options, out).await?);
             }
             (operation, args.target)
         }

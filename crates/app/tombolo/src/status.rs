@@ -5,12 +5,13 @@ use std::io::Write;
 use application::clusters::Scheduling;
 use application::metadata::{ExistingValues, MetadataChanges};
 use application::purge::Filter;
+use cli::roots::ClusterSecrets;
 use cli::{ClusterListOptions, Confirm, DeliveredObjects, PauseOptions, StatusOptions};
 use clock::Env;
 use fleet_client::{Hub, Namespaces};
 use tombolo_node::flags::duration;
 
-use crate::args::{ClustersArgs, ClustersCommand, PauseArgs, PurgeArgs, StatusArgs};
+use crate::args::{ClustersArgs, ClustersCommand, CopyFromArgocdArgs, PauseArgs, PurgeArgs, StatusArgs};
 use crate::run::{Failure, hub, hub_in};
 
 /// Exit code 1 means unhealthy, so every other failure has 2.
@@ -59,6 +60,26 @@ async fn purge(
     };
     let (selector, confirm) = (args.selector.or(selector), args.yes.confirm(&[]));
     cli::purge(hub, &args.names, selector.as_deref(), &filter, confirm, out).await
+}
+
+async fn copy_from_argocd(
+    hub: &Hub,
+    args: CopyFromArgocdArgs,
+    out: &mut (dyn Write + Send),
+) -> Result<(), cli::Error> {
+    let file = args.filename.as_deref().map(cli::Source::from);
+    let (confirm, cluster) = (
+        args.yes.confirm(file.as_slice()),
+        args.cluster.unwrap_or_default(),
+    );
+    let from = file.map_or(
+        ClusterSecrets::Member {
+            cluster,
+            namespace: args.argocd_namespace,
+        },
+        ClusterSecrets::File,
+    );
+    cli::roots::copy_from_argocd(hub, &from, args.dry_run, confirm, out).await
 }
 
 pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -150,6 +171,7 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             };
             cli::remove_cluster(&hub.await?, &name, delivered, yes.confirm(&[]), out).await
         }
+        Some(ClustersCommand::CopyFromArgocd(own)) => copy_from_argocd(&hub.await?, own, out).await,
         Some(ClustersCommand::Cordon { names }) => {
             // A cordon unbinds nothing.
             cli::cordon(&hub.await?, &names, Scheduling::Cordoned, cli::Confirm::Skip, out).await

@@ -7,6 +7,8 @@ use fleet_api::feed::Feed;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::Id;
+
 /// One step on the way to a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Place {
@@ -24,8 +26,11 @@ pub enum Remedy {
     Advice(String),
     /// Add this prefix to the Source's `remotes`.
     Remote(String),
-    /// Run this `source copy` command.
-    Copy(String),
+    /// Copy this `KIND/NAMESPACE/NAME` for a root.
+    Copy {
+        root: Id,
+        object: String,
+    },
 }
 
 impl<T: Into<String>> From<T> for Remedy {
@@ -39,7 +44,11 @@ impl Display for Remedy {
         match self {
             Self::Advice(advice) => f.write_str(advice),
             Self::Remote(prefix) => write!(f, "allow it with --remote {prefix}"),
-            Self::Copy(command) => write!(f, "copy it from the clusters with `{command}`"),
+            Self::Copy { root, object } => write!(
+                f,
+                "copy it from the clusters with `tombolo source copy {} {object} -n {}`",
+                root.name, root.namespace
+            ),
         }
     }
 }
@@ -118,6 +127,26 @@ impl Finding {
             return None;
         };
         Some(object)
+    }
+
+    /// Names what it is about: its first object, or else its outermost place.
+    pub fn subject(&self) -> Option<String> {
+        let object = self.places.iter().find(|it| matches!(it, Place::Object(_)));
+        object.or(self.places.first()).map(Place::to_string)
+    }
+
+    /// Returns whether a remote or a copy would resolve it.
+    pub fn needs_input(&self) -> bool {
+        matches!(self.remedy, Some(Remedy::Remote(_) | Remedy::Copy { .. }))
+    }
+
+    /// Returns whether two have one cause and one remedy. One command allows all remotes, and one copies all objects.
+    pub fn is_like(&self, other: &Self) -> bool {
+        match (&self.remedy, &other.remedy) {
+            (Some(Remedy::Remote(_)), Some(Remedy::Remote(_)))
+            | (Some(Remedy::Copy { .. }), Some(Remedy::Copy { .. })) => true,
+            (own, others) => own == others && self.cause == other.cause,
+        }
     }
 
     /// Makes it relative to an object or field that the reader has not written.
@@ -199,15 +228,28 @@ impl Findings {
         if self.is_empty() { Ok(()) } else { Err(self) }
     }
 
+    /// Returns the prefixes that they ask to allow.
+    pub fn remotes(&self) -> BTreeSet<&str> {
+        let prefixes = self.iter().filter_map(|it| match it.remedy.as_ref()? {
+            Remedy::Remote(prefix) => Some(&**prefix),
+            Remedy::Advice(_) | Remedy::Copy { .. } => None,
+        });
+        prefixes.collect()
+    }
+
+    /// Returns the objects that they ask to copy.
+    pub fn copies(&self) -> BTreeSet<&str> {
+        let objects = self.iter().filter_map(|it| match it.remedy.as_ref()? {
+            Remedy::Copy { object, .. } => Some(&**object),
+            Remedy::Advice(_) | Remedy::Remote(_) => None,
+        });
+        objects.collect()
+    }
+
     /// Returns the sentence with all `--remote` flags that they ask for, if there are several.
     pub fn missing_remotes(&self) -> Option<String> {
-        let flags = BTreeSet::from_iter(self.iter().filter_map(|it| {
-            let Some(Remedy::Remote(prefix)) = &it.remedy else {
-                return None;
-            };
-            Some(format!(" --remote {prefix}"))
-        }));
-        (flags.len() > 1).then(|| format!("the remotes need{}", String::from_iter(flags)))
+        let prefixes = Vec::from_iter(self.remotes());
+        (prefixes.len() > 1).then(|| format!("the remotes need --remote {}", prefixes.join(" --remote ")))
     }
 }
 

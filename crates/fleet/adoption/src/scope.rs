@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::sources::Source;
-use machinery::meta;
 use serde_json::Value;
 
 use crate::parents::Record;
@@ -127,11 +126,10 @@ impl<'a> Scope<'a> {
     }
 
     fn copy_command(&self, kind: &str, id: &Id) -> Remedy {
-        let (root, namespace) = (meta::name(self.root), meta::namespace(self.root));
-        Remedy::Copy(format!(
-            "tombolo source copy {root} {}/{id} -n {namespace}",
-            kind.to_lowercase()
-        ))
+        Remedy::Copy {
+            root: Id::of(self.root),
+            object: format!("{}/{id}", kind.to_lowercase()),
+        }
     }
 
     /// Returns an object that the root delivers or defines. A Secret or ConfigMap may also be a copy on the hub.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use fleet_api::sources::{Source, SourceFormat, Transport, describe_commit};
 use fleet_api::teams::Owner;
@@ -41,6 +42,8 @@ pub struct Fetched {
     /// Its name, subject and author.
     pub description: String,
     pub target: crate::Target,
+    /// The copies that a root is expanded with, in place of the hub's of the same objects.
+    pub assumed_copies: Vec<Value>,
     download: Arc<Download>,
     context: Context,
 }
@@ -102,12 +105,18 @@ pub async fn fetch_newest(
     Ok(Fetched {
         description: describe_commit(&name, &checkout.commit.subject, &checkout.commit.author),
         target: checkout.target.clone(),
+        assumed_copies: Vec::new(),
         download,
         context,
     })
 }
 
 impl Fetched {
+    /// Returns how many builds [`Self::expand`] has finished so far.
+    pub fn finished_builds(&self) -> usize {
+        self.context.builds.load(Ordering::Relaxed)
+    }
+
     /// # Errors
     /// As for [`fetch_newest`].
     pub async fn build(&self, source: &Value) -> Result<BuiltCommit, Findings> {
@@ -145,7 +154,10 @@ impl Fetched {
     ) -> Result<Applications, Findings> {
         let remotes = &self.context.remotes;
         let repo = Files::of_commit(&self.download.checkout.tree, remotes.own_url(), remotes);
-        expand(hub, root, &self.target, repo, &self.context, parents).await
+        let copies = Copies::read(&hub.client, root)
+            .await?
+            .replaced_by(&self.assumed_copies)?;
+        expand(hub, root, &self.target, repo, &self.context, &copies, parents).await
     }
 }
 
@@ -156,6 +168,7 @@ pub(crate) async fn expand(
     target: &crate::Target,
     repo: Files,
     context: &Context,
+    copies: &Copies,
     parents: ManualParents,
 ) -> Result<Applications, Findings> {
     let live = application::source::roots::deliveries(hub, root)
@@ -165,16 +178,12 @@ pub(crate) async fn expand(
         live.into_iter()
             .map(|(source, subscription)| (meta::name(&source).to_owned(), Live { source, subscription })),
     );
-    let (mut expander, copies, mut records) = (
-        Expander::default(),
-        Copies::read(&hub.client, root).await?,
-        Records::new(&live),
-    );
+    let (mut expander, mut records) = (Expander::default(), Records::new(&live));
     records.assumes_sync =
         parents == ManualParents::Synced && Source::view(root).spec().format() == SourceFormat::Argocd;
     let expansion = loop {
         let expansion =
-            Box::pin(expander.expand(root, target, repo.clone(), context, &copies, &records)).await;
+            Box::pin(expander.expand(root, target, repo.clone(), context, copies, &records)).await;
         if !context.remotes.attempt.is_pending() {
             break expansion?;
         }

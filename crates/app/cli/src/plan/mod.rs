@@ -1,8 +1,10 @@
 //! The `plan` and `render` commands: print what an edit would change in the clusters, and what they get now.
 
+pub(crate) mod new_root;
 pub(crate) mod new_source;
 mod report;
 pub(crate) mod root;
+mod summary;
 
 use std::io::Write;
 

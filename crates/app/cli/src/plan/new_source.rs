@@ -14,16 +14,41 @@ use helm::Helm;
 use jiff::Timestamp;
 use machinery::meta;
 
-use super::report::Report;
-use crate::Error;
+use super::report::{Heading, Report};
+use crate::{Confirm, Error};
 
 /// What a dry run prints.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DryRunOutput {
-    /// What would change in the clusters.
+    /// What would change in the clusters. For a root, only the summary.
     Changes,
+    /// For a root: its tree, and every change and finding.
+    Details,
+    /// The same as a document.
+    Json,
     /// What was built, which the hub has not checked.
     Objects { show_secrets: bool },
+}
+
+/// How a dry run works, and what it prints.
+pub struct DryRunOptions {
+    pub output: DryRunOutput,
+    /// Whether it offers to fetch what a root lacks.
+    pub confirm: Confirm,
+    /// The arguments of the command, which its summary repeats with the missing flags.
+    pub arguments: Vec<String>,
+    pub helm: Helm,
+    pub now: Timestamp,
+}
+
+impl DryRunOptions {
+    pub(super) fn for_plan(&self) -> PlanOptions {
+        PlanOptions {
+            helm: Some(self.helm.clone()),
+            now: Some(self.now),
+            ..PlanOptions::default()
+        }
+    }
 }
 
 /// Prints what a Source would deliver, and what that would change in each cluster. Nothing is written.
@@ -34,9 +59,7 @@ pub async fn dry_run(
     hub: &Hub,
     name: &SubscriptionName,
     operation: Operation,
-    output: DryRunOutput,
-    helm: Helm,
-    now: Timestamp,
+    options: &DryRunOptions,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let written = change(hub, name, operation, DryRunMode::Server).await?;
@@ -44,28 +67,30 @@ pub async fn dry_run(
     let owner = fleet_client::teams::tenancy(&hub.client)
         .await?
         .owner(meta::namespace(source));
-    let fetched = gitops::fetch_newest(hub, source, &owner, &helm, now).await?;
-    let options = PlanOptions {
-        helm: Some(helm),
-        now: Some(now),
-        ..PlanOptions::default()
-    };
+
     let last_line = format!(
         "source.{}/{} {} (dry run)",
         SOURCES.group, name.name, written.action
     );
     if Source::view(source).is_root() {
-        let all = fetched.expand(hub, source, gitops::ManualParents::Synced).await?;
-        if let DryRunOutput::Objects { show_secrets } = output {
-            return super::root::print_objects(&all, show_secrets, out);
+        Box::pin(super::new_root::dry_run(
+            hub,
+            source.clone(),
+            &owner,
+            options,
+            out,
+        ))
+        .await?;
+        let is_text = matches!(options.output, DryRunOutput::Changes | DryRunOutput::Details);
+        if is_text {
+            writeln!(out, "{last_line}")?;
         }
-        writeln!(out, "built {}", sanitize(&fetched.description))?;
-        super::root::dry_run(hub, source, &all, options, out).await?;
-        return Ok(writeln!(out, "{last_line}")?);
+        return Ok(());
     }
+    let fetched = gitops::fetch_newest(hub, source, &owner, &options.helm, options.now).await?;
     let mut built = fetched.build(source).await?;
     built.build.directory.warnings.iter().for_each(|it| hub.warn(it));
-    if let DryRunOutput::Objects { show_secrets } = output {
+    if let DryRunOutput::Objects { show_secrets } = options.output {
         for object in built.build.directory.objects {
             let object = if show_secrets {
                 object
@@ -103,15 +128,15 @@ pub async fn dry_run(
         writeln!(out, "Objects: {}", counts.join(", "))?;
         let options = PlanOptions {
             subscribe: Some(subscribe),
-            ..options
+            ..options.for_plan()
         };
         let plan = plan(&scoped, objects, Intent::Apply, &options)
             .await
             .map_err(refused)?;
         let members = connect(hub, &plan).await?;
-        Report::from(plan)
-            .print_against(&members, super::report::Heading::Clusters, out)
-            .await?;
+        let report = Report::from(plan).compare(&members).await;
+        report.print_compared(Heading::Clusters, out)?;
+        writeln!(out, "{}", report.conclusion())?;
     }
     Ok(writeln!(out, "{last_line}")?)
 }

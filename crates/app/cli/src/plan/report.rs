@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use adoption::{Describe as _, Finding, Findings};
 use application::plan::fields::Field;
 use application::plan::live::{self, Access};
 use application::plan::{
@@ -28,6 +29,8 @@ pub(super) struct Report {
     names: ClusterNames,
     /// Whether errors follow the report. What they concern may be missing from it.
     has_errors: bool,
+    /// What [`Self::compare`] has remarked on each Subscription, with the clusters.
+    remarks: BTreeMap<String, Vec<String>>,
 }
 
 impl From<Plan> for Report {
@@ -37,6 +40,7 @@ impl From<Plan> for Report {
             plans: plan.subscriptions,
             notes: plan.notes,
             has_errors: false,
+            remarks: BTreeMap::new(),
         }
     }
 }
@@ -140,17 +144,47 @@ impl Report {
         notes.any(|it| matches!(it, Note::Blocked { is_new: true, .. }))
     }
 
-    /// Returns one line for each reason that keeps an application from some of its clusters.
-    pub(super) fn holds(&self) -> Vec<String> {
+    /// Returns each reason that keeps an application from some of its clusters, with its name.
+    pub(super) fn holds(&self) -> Vec<(&str, Finding)> {
         let mut holds = Vec::new();
         for plan in &self.plans {
             for note in &plan.notes {
                 if let Note::Blocked { reason, count, .. } = note {
-                    holds.push(format!("{}: held in {count} cluster(s): {reason}", plan.name));
+                    holds.push((
+                        &*plan.name,
+                        reason
+                            .as_str()
+                            .within(format!("held in {count} cluster(s)"))
+                            .within(&plan.name),
+                    ));
                 }
             }
         }
         holds
+    }
+
+    /// Returns the remarks and the other notes on each application.
+    pub(super) fn warnings(&self) -> Findings {
+        let mut all = Findings::default();
+        for plan in &self.plans {
+            let notes = plan
+                .notes
+                .iter()
+                .filter(|it| !matches!(it, Note::Blocked { .. }))
+                .map(Note::to_string);
+            let remarks = self.remarks.get(&plan.name).into_iter().flatten().cloned();
+            all.add(Findings::from_iter(remarks.chain(notes)).within(&plan.name));
+        }
+        all
+    }
+
+    /// Returns the names of the Subscriptions that would change an object.
+    pub(super) fn changing(&self) -> BTreeSet<&str> {
+        let plans = self
+            .plans
+            .iter()
+            .filter(|it| it.clusters.iter().any(ClusterChange::has_changes));
+        plans.map(|it| &*it.name).collect()
     }
 
     fn totals(&self) -> Totals {
@@ -234,46 +268,49 @@ impl Report {
         Ok(writeln!(out, "{}", self.conclusion())?)
     }
 
-    /// Prints the plan as text, compared with what the clusters already have.
-    ///
-    /// # Errors
-    /// Returns [`Error::Output`] if writing fails.
-    pub(super) async fn print_against(
-        mut self,
-        members: &BTreeMap<String, Vec<Access>>,
-        heading: Heading,
-        out: &mut (dyn Write + Send),
-    ) -> Result<(), Error> {
-        for mut plan in std::mem::take(&mut self.plans) {
-            let remarks = live::compare(&mut plan.clusters, members).await;
-            let has_changes = plan.clusters.iter().any(|it| !it.objects.is_empty());
-            let (mut all, mut remarked) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    /// Leaves only what differs from what the clusters already have.
+    pub(super) async fn compare(mut self, members: &BTreeMap<String, Vec<Access>>) -> Self {
+        for plan in &mut self.plans {
+            let (remarks, mut remarked) = (
+                live::compare(&mut plan.clusters, members).await,
+                BTreeMap::<_, Vec<_>>::new(),
+            );
             for (change, remarks) in plan.clusters.iter_mut().zip(remarks) {
                 // Gaining a cluster changes nothing there by itself.
                 change.transition = Transition::Kept;
-                all.push(&change.cluster);
                 for remark in remarks {
                     remarked.entry(remark).or_default().push(&change.cluster);
                 }
             }
+            let lines = remarked.iter().map(|(it, clusters)| {
+                format!("{} ({})", fleet_client::sanitize(it), self.names.list(clusters))
+            });
+            self.remarks.insert(plan.name.clone(), lines.collect());
+        }
+        self
+    }
+
+    /// Prints the result of [`Self::compare`] as text, without the conclusion.
+    ///
+    /// # Errors
+    /// Returns [`Error::Output`] if writing fails.
+    pub(super) fn print_compared(&self, heading: Heading, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+        for plan in &self.plans {
+            let remarks = self.remarks.get(&plan.name).map_or(&[][..], Vec::as_slice);
             if heading == Heading::Clusters {
+                let all = Vec::from_iter(plan.clusters.iter().map(|it| &it.cluster));
                 let heading = format!("Delivered to {} cluster(s): {}", all.len(), self.names.list(&all));
                 writeln!(out, "{}", heading.trim_end_matches(": "))?;
-            } else if !remarked.is_empty() || !plan.notes.is_empty() || has_changes {
+            } else if !remarks.is_empty()
+                || !plan.notes.is_empty()
+                || plan.clusters.iter().any(|it| !it.objects.is_empty())
+            {
                 writeln!(out, "\nApplication {}", plan.name)?;
             }
-            for (remark, clusters) in remarked {
-                writeln!(
-                    out,
-                    "  {} ({}).",
-                    fleet_client::sanitize(&remark),
-                    self.names.list(&clusters)
-                )?;
-            }
-            self.print_changes(&plan, out)?;
-            self.plans.push(plan);
+            remarks.iter().try_for_each(|it| writeln!(out, "  {it}."))?;
+            self.print_changes(plan, out)?;
         }
-        Ok(writeln!(out, "\n{}", self.conclusion())?)
+        Ok(writeln!(out)?)
     }
 
     /// Prints the conclusion, and the text in a code block, where no name or value is read as Markdown.
@@ -551,6 +588,7 @@ mod tests {
             notes: Vec::new(),
             names: ClusterNames::default(),
             has_errors: false,
+            remarks: BTreeMap::new(),
         }
     }
 
@@ -696,7 +734,7 @@ mod tests {
             });
             assert!(report.conclusion().ends_with("some clusters would be held."));
             assert_eq!(
-                report.holds(),
+                Vec::from_iter(report.holds().iter().map(|it| it.1.to_string())),
                 ["app: held in 1 cluster(s): its agent is too old"]
             );
             assert_eq!(report.differs(), is_new);

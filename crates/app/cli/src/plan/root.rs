@@ -1,79 +1,59 @@
-//! The dry run and the plan of a root: its tree, all findings, and the plan of each application.
+//! The plan of a root: what a commit or working copy would do to each of its applications.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-use adoption::{Describe as _, Findings, Object};
-use application::plan::{Intent, Plan, PlanOptions, Sibling, masked, plan};
+use adoption::{Describe as _, Findings};
+use application::plan::{Intent, Plan, PlanOptions, Sibling, plan};
 use application::source::{Application, roots};
 use fleet_api::sources::{RENDERED_DIGEST, SYNCED, Source};
 use fleet_client::Hub;
 use gitops::roots::Applications;
 use machinery::meta;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::PlanFormat;
-use super::new_source::connect;
-use super::report::{Heading, Report};
-use crate::roots::{indent, survey};
+use super::report::Report;
+use crate::roots::indent;
 use crate::{Error, Format};
 
-/// Prints a document for each application of each directory.
-pub(super) fn print_objects(
-    all: &Applications,
-    show_secrets: bool,
-    out: &mut (dyn Write + Send),
-) -> Result<(), Error> {
-    let show = |it: &Object| {
-        if show_secrets {
-            Value::clone(it)
-        } else {
-            masked(Value::clone(it))
-        }
-    };
-    let list = |all: &[Object]| Vec::from_iter(all.iter().map(show));
-    let (mut print, mut problems) = (
-        |it: Value| write!(out, "---\n{}", codec::yaml::to_string(&it)),
-        Findings::default(),
-    );
-    for (directory, tree) in &all.expansion.directories {
-        if let Err(error) = tree {
-            problems.add(error.clone().within(format!("directory {directory}")));
-            print(json!({"directory": directory, "error": error.to_string(), "findings": error}))?;
-        }
-        for (name, it) in tree.iter().flatten() {
-            let (parts, manifests) = (
-                &it.content.parts,
-                it.content.parts.first().cloned().unwrap_or_default(),
-            );
-            let findings = Findings::from_iter([it.holds.clone(), it.release_holds.clone()]);
-            let holds = Vec::from_iter(findings.iter().map(ToString::to_string));
-            problems.add(findings.clone());
-            print(json!({
-                "directory": directory, "application": name, "parent": it.ancestors.first(), "position": it.position,
-                "definition": *it.definition, "holds": holds, "findings": findings, "suspendedBy": it.suspended_by, "built": !parts.is_empty(),
-                "warnings": Vec::from_iter(parts.iter().flat_map(|it| it.warnings.iter().chain(it.built.iter().flat_map(|it| &it.warnings)))),
-                "objects": list(&manifests.objects), "skipped": list(&manifests.skipped),
-                "definitions": Vec::from_iter(manifests.definitions.iter().map(|it| &*it.0)),
-                "releases": Vec::from_iter(parts.iter().skip(1).map(|it| list(&it.objects))),
-            }))?;
-        }
+/// How an application differs from what the hub has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Suspended,
+    Held,
+    Removed,
+    Unchanged,
+    Changed,
+    New,
+    Refused,
+}
+
+impl State {
+    pub(super) fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
     }
-    Ok(problems.finish()?)
+}
+
+pub(super) struct Row {
+    pub(super) state: State,
+    pub(super) objects: usize,
+    pub(super) releases: usize,
 }
 
 /// What a commit would do to the applications of a root.
 #[derive(Default)]
-struct Preview<'a> {
-    plan: Plan,
-    /// Each application's state, and its numbers of objects and releases.
-    rows: BTreeMap<&'a str, (&'static str, usize, usize)>,
-    problems: Findings,
+pub(super) struct Preview<'a> {
+    pub(super) plan: Plan,
+    pub(super) rows: BTreeMap<&'a str, Row>,
+    pub(super) problems: Findings,
+    /// Those of builds go to the hub's handler.
+    pub(super) warnings: Findings,
 }
 
 impl<'a> Preview<'a> {
-    async fn new(
+    pub(super) async fn new(
         hub: &Hub,
         root: &Value,
         all: &'a Applications,
@@ -87,9 +67,7 @@ impl<'a> Preview<'a> {
             Vec::new(),
         );
         crate::roots::warn_of_copies(hub, root).await;
-        all.conflicts()
-            .iter()
-            .for_each(|it| hub.warn(&fleet_client::sanitize(it)));
+        preview.warnings.add(Findings::from_iter(all.conflicts()));
         let live = roots::deliveries(hub, root).await?;
         let live = BTreeMap::from_iter(live.iter().map(|it| (meta::name(&it.0), it)));
         for (name, planned) in &all.planned {
@@ -113,37 +91,42 @@ impl<'a> Preview<'a> {
                     .map(|it| &it.1.content.parts),
             );
             let state = match live {
-                _ if planned.suspended_by.is_some() => "suspended",
-                _ if !planned.holds.is_empty() => "held",
-                _ if own.is_empty() => "removed",
+                _ if planned.suspended_by.is_some() => State::Suspended,
+                _ if !planned.holds.is_empty() => State::Held,
+                _ if own.is_empty() => State::Removed,
                 Some((source, subscription))
                     if (fleet_status::overview::condition(source, SYNCED)["status"] == "True"
                         || !planned.partial_holds.is_empty())
                         && meta::annotation(subscription, RENDERED_DIGEST)
                             == Some(&planned.digest.to_string()) =>
                 {
-                    "unchanged"
+                    State::Unchanged
                 }
-                Some(_) => "changed",
-                None => "new",
+                Some(_) => State::Changed,
+                None => State::New,
             };
-            if state == "new"
+            if state == State::New
                 && all
                     .variants(name)
                     .any(|it| it.1.content.terms.definitions.is_some())
             {
-                hub.warn(&format!("{name} is synced by hand, so the Applications that it defines wait for `tombolo rollout approve {name}`"));
+                preview.warnings.add(format!("{name} is synced by hand, so the Applications that it defines wait for `tombolo rollout approve {name}`"));
             }
             let objects = own.iter().filter_map(|it| Some(it.first()?.objects.len())).max();
             let releases = own
                 .iter()
                 .map(|it| it.iter().skip(1).filter(|it| !it.objects.is_empty()).count())
                 .max();
-            preview
-                .rows
-                .insert(name, (state, objects.unwrap_or(0), releases.unwrap_or(0)));
+            preview.rows.insert(
+                name,
+                Row {
+                    state,
+                    objects: objects.unwrap_or(0),
+                    releases: releases.unwrap_or(0),
+                },
+            );
 
-            if ["new", "changed", "removed"].contains(&state) {
+            if [State::New, State::Changed, State::Removed].contains(&state) {
                 options
                     .siblings
                     .push(Sibling::new(hub, &source, build.directory.clone()).await?);
@@ -165,7 +148,10 @@ impl<'a> Preview<'a> {
                     preview.plan.cluster_names = plan.cluster_names;
                 }
                 Err(error) => {
-                    preview.rows.entry(name).and_modify(|it| it.0 = "refused");
+                    preview
+                        .rows
+                        .entry(name)
+                        .and_modify(|it| it.state = State::Refused);
                     preview.problems.add(build.problems(error).within(name));
                 }
             }
@@ -173,58 +159,37 @@ impl<'a> Preview<'a> {
         Ok(preview)
     }
 
-    fn print_tree(&self, all: &Applications, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-        let tree = fleet_status::overview::source_tree(all.planned.values().map(|it| &it.source));
+    /// Prints the applications that `is_shown` selects, each under its nearest ancestor among them.
+    pub(super) fn print_tree(
+        &self,
+        all: &Applications,
+        is_shown: fn(&Row) -> bool,
+        out: &mut (dyn Write + Send),
+    ) -> Result<(), Error> {
+        let shown = all.planned.iter().filter(|it| is_shown(&self.rows[&**it.0]));
+        let tree = fleet_status::overview::source_tree(shown.map(|it| &it.1.source));
         let rows = Vec::from_iter(tree.into_iter().map(|(depth, source)| {
-            let (state, objects, releases) = self.rows[meta::name(source)];
+            let Row {
+                state,
+                objects,
+                releases,
+            } = self.rows[meta::name(source)];
             vec![
                 indent(depth, meta::name(source)),
-                state.to_owned(),
+                state.name(),
                 objects.to_string(),
                 releases.to_string(),
             ]
         }));
+        if rows.is_empty() {
+            return Ok(());
+        }
         crate::output::print_table(
             out,
             &["APPLICATION", "STATE", "OBJECTS", "RELEASES"].map(str::to_owned),
             &rows,
         )
     }
-}
-
-/// Prints the tree, and how it differs from the clusters.
-pub(super) async fn dry_run(
-    hub: &Hub,
-    root: &Value,
-    all: &Applications,
-    options: PlanOptions,
-    out: &mut (dyn Write + Send),
-) -> Result<(), Error> {
-    if all.planned.is_empty() && all.problems.is_empty() {
-        return Err(Error::Failed(
-            "it selects no cluster; to check its directories without one, add --build-only".to_owned(),
-        ));
-    }
-    let mut preview = Preview::new(hub, root, all, options).await?;
-    let variants = all.planned.keys().flat_map(|it| all.variants(it));
-    let remotes = BTreeSet::from_iter(
-        variants
-            .flat_map(|it| &it.1.content.parts)
-            .flat_map(|it| &it.built)
-            .flat_map(|it| &it.remotes),
-    );
-    crate::sources::print_remotes(remotes.into_iter().map(String::as_str), out)?;
-    preview.print_tree(all, out)?;
-    preview
-        .problems
-        .add(survey::run(hub, root, all, &preview.plan).await?);
-    let members = connect(hub, &preview.plan).await?;
-    let report = Report::from(preview.plan);
-    // Once the old tool is stopped, nothing would deliver to these clusters.
-    preview.problems.add(Findings::from_iter(report.holds()));
-    let report = report.with_errors(!preview.problems.is_empty());
-    report.print_against(&members, Heading::Name, out).await?;
-    Ok(preview.problems.finish()?)
 }
 
 /// Prints what a working copy would change in a root's applications.
@@ -251,9 +216,11 @@ pub async fn plan_checkout(
     }
     let all = gitops::expand_checkout(hub, root, directory, context).await?;
     let preview = Preview::new(hub, root, &all, options).await?;
+    preview.warnings.iter().for_each(|it| hub.warn(&it.to_string()));
     if matches!(format, PlanFormat::Other(Format::Table | Format::Wide)) {
-        preview.print_tree(&all, out)?;
-        writeln!(out)?;
+        preview.print_tree(&all, |it| it.state != State::Unchanged, out)?;
+        let unchanged = preview.rows.values().filter(|it| it.state == State::Unchanged);
+        writeln!(out, "{} application(s) unchanged\n", unchanged.count())?;
     }
     let report = Report::from(preview.plan).with_errors(!preview.problems.is_empty());
     preview

@@ -1,6 +1,6 @@
-//! `source copy`: puts a Secret or ConfigMap that a root's definitions name on the hub.
+//! `source copy`: puts the Secrets and ConfigMaps that a root's definitions name on the hub.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::sync::Arc;
 
@@ -21,12 +21,13 @@ use serde_json::{Value, json};
 
 use super::survey::name_clusters;
 use crate::Error;
+use crate::error::Failures;
 
 /// What is copied, and from where.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CopyOptions {
-    /// `secret/NAMESPACE/NAME` or `configmap/NAMESPACE/NAME`.
-    pub object: String,
+    /// Each is `secret/NAMESPACE/NAME` or `configmap/NAMESPACE/NAME`.
+    pub objects: Vec<String>,
     /// A file to read in place of the clusters.
     pub file: Option<crate::Source>,
     /// The only directory that the file is for.
@@ -141,10 +142,10 @@ fn from_file(objects: &[Value], resource: &ApiResource, options: &CopyOptions) -
 async fn from_clusters(
     hub: &Hub,
     root: &Value,
+    (resource, id): (&ApiResource, &Id),
     options: &CopyOptions,
     old: &[Arc<Value>],
 ) -> Result<Contents, Error> {
-    let (resource, id) = parse(&options.object)?;
     let selector = options.selector.as_deref();
     selector.map(fleet_client::parse_selector).transpose()?;
     let selected = fleet_client::clusters::list(hub, selector.unwrap_or_default()).await?;
@@ -153,7 +154,7 @@ async fn from_clusters(
     let read = member::all(hub, &clusters, async |member| {
         let found = member
             .client
-            .get_opt(&resource, Some(&id.namespace), &id.name)
+            .get_opt(resource, Some(&id.namespace), &id.name)
             .await
             .map_err(member::describe)?;
         Ok((
@@ -215,10 +216,100 @@ async fn from_clusters(
     Ok(group(&originals, is_partial))
 }
 
-/// Copies an object to the hub, and has the root read it if that exists.
+/// The copies of one object.
+struct Copies {
+    resource: ApiResource,
+    id: Id,
+    /// Those that the hub has.
+    old: Vec<Arc<Value>>,
+    new: Vec<Value>,
+}
+
+impl Copies {
+    async fn read(hub: &Hub, root: &Value, object: &str, options: &CopyOptions) -> Result<Self, Error> {
+        let ((resource, id), name, namespace) = (parse(object)?, meta::name(root), meta::namespace(root));
+        let selector = format!("{ROOT}={name},{FOR_NAMESPACE}={}", id.namespace);
+        let old = hub.client.objects(&resource, Some(namespace), &selector).await;
+        let mut old = old.map_err(Error::hub(format!("cannot copy {object}")))?;
+        old.retain(|it| meta::annotation(it, FOR_NAME).unwrap_or(meta::name(it)) == id.name);
+        let contents = match &options.file {
+            Some(file) => from_file(&crate::read(std::slice::from_ref(file))?, &resource, options)?,
+            None => from_clusters(hub, root, (&resource, &id), options, &old).await?,
+        };
+        let new = Vec::from_iter(contents.into_iter().map(|(scope, mut object)| {
+            let Scope { directory, clusters } = &scope;
+            let parts = [json!(name), json!(id), json!(directory)].into_iter().chain(clusters.as_deref().map(Value::from));
+            let digest = Digest::from_bytes(Value::from_iter(parts).to_string().as_bytes());
+            let fresh = format!("{name}-{:.100}-{:.8}", id.name.replace('.', "-"), digest.hex());
+            let own = old.iter().find(|it| Scope::of(it) == scope);
+            let metadata = json!({
+                "namespace": namespace, "name": own.map_or(&*fresh, |it| meta::name(it)), "labels": {ROOT: name, FOR_NAMESPACE: id.namespace},
+                "annotations": {FOR_NAME: id.name, FOR_DIRECTORY: directory, FOR_CLUSTERS: clusters},
+            });
+            machinery::patch::merge_patch(&mut object, &json!({"apiVersion": "v1", "kind": resource.kind, "metadata": metadata}));
+            object
+        }));
+        Ok(Self {
+            resource,
+            id,
+            old,
+            new,
+        })
+    }
+
+    async fn write(
+        &self,
+        hub: &Hub,
+        options: &CopyOptions,
+        out: &mut (dyn Write + Send),
+    ) -> Result<(), Error> {
+        let (resource, kind) = (&self.resource, self.resource.kind.to_lowercase());
+        let failed = || Error::hub(format!("cannot copy {kind}/{}", self.id));
+        // Only a reading of all clusters supersedes the copies for directories. Two copies for one cluster would stop the root.
+        let replaced = self.old.iter().filter(|it| {
+            let scope = Scope::of(it);
+            options.file.is_none()
+                && (options.selector.is_none() || scope.clusters.is_some())
+                && self.new.iter().all(|new| Scope::of(new) != scope)
+        });
+        let (first, last): (Vec<_>, Vec<_>) = replaced.partition(|it| Scope::of(it).clusters.is_some());
+        let delete = async |copies: Vec<&Arc<Value>>, out: &mut (dyn Write + Send)| {
+            for copy in copies {
+                let (namespace, name) = (Some(meta::namespace(copy)), meta::name(copy));
+                hub.client
+                    .delete(resource, namespace, name, &DeleteOptions::background())
+                    .await
+                    .map_err(failed())?;
+                writeln!(out, "{kind}/{name} deleted")?;
+            }
+            Ok::<_, Error>(())
+        };
+        delete(first, out).await?;
+        for copy in &self.new {
+            let (namespace, name) = (Some(meta::namespace(copy)), meta::name(copy));
+            let written = if self.old.iter().any(|it| meta::name(it) == name) {
+                hub.client.replace(resource, namespace, name, copy).await
+            } else {
+                hub.client.create(resource, namespace, copy).await
+            };
+            written.map_err(failed())?;
+            writeln!(out, "{kind}/{name} copied for {}", Scope::of(copy).describe())?;
+        }
+        delete(last, out).await
+    }
+}
+
+/// Returns the copies that [`copy`] would write for an object.
+pub(crate) async fn preview_copies(hub: &Hub, root: &Value, object: &str) -> Result<Vec<Value>, Error> {
+    Ok(Copies::read(hub, root, object, &CopyOptions::default())
+        .await?
+        .new)
+}
+
+/// Copies objects to the hub, and has the root read them if that exists.
 ///
 /// # Errors
-/// Returns an [`Error`] before any write if a cluster cannot be read.
+/// Returns an [`Error`] before any write if an object cannot be read.
 pub async fn copy(
     hub: &Hub,
     name: &SubscriptionName,
@@ -226,82 +317,24 @@ pub async fn copy(
     now: Timestamp,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let ((resource, id), namespace, live) = (
-        parse(&options.object)?,
-        super::namespace(hub, name)?,
-        super::get(hub, name).await?,
-    );
-    let planned =
-        json!({"metadata": {"namespace": namespace}, "spec": {"path": options.path, "clusterSelector": {}}});
-    let (kind, failed) = (resource.kind.to_lowercase(), || {
-        Error::hub(format!("cannot copy {}", options.object))
-    });
-    let selector = format!("{ROOT}={},{FOR_NAMESPACE}={}", name.name, id.namespace);
-    let mut old = hub
-        .client
-        .objects(&resource, namespace, &selector)
-        .await
-        .map_err(failed())?;
-    old.retain(|it| meta::annotation(it, FOR_NAME).unwrap_or(meta::name(it)) == id.name);
-    let contents = match &options.file {
-        Some(file) => from_file(&crate::read(std::slice::from_ref(file))?, &resource, options)?,
-        None => from_clusters(hub, live.as_ref().unwrap_or(&planned), options, &old).await?,
-    };
-    // Only a reading of all clusters supersedes the copies for directories. Two copies for one cluster would stop the root.
-    let is_replaced = |it: &Value| {
-        let scope = Scope::of(it);
-        options.file.is_none()
-            && (options.selector.is_none() || scope.clusters.is_some())
-            && !contents.contains_key(&scope)
-    };
-    let replaced = Vec::from_iter(old.extract_if(.., |it| is_replaced(it)));
-    let (first, last): (Vec<_>, Vec<_>) = replaced.iter().partition(|it| Scope::of(it).clusters.is_some());
-    let delete = async |copies: Vec<&Arc<Value>>, out: &mut (dyn Write + Send)| {
-        for copy in copies.into_iter().map(|it| meta::name(it)) {
-            hub.client
-                .delete(&resource, namespace, copy, &DeleteOptions::background())
-                .await
-                .map_err(failed())?;
-            writeln!(out, "{kind}/{copy} deleted")?;
-        }
-        Ok::<_, Error>(())
-    };
-    delete(first, out).await?;
-    for (scope, mut object) in contents {
-        let Scope { directory, clusters } = &scope;
-        let own = old
-            .iter()
-            .position(|it| Scope::of(it) == scope)
-            .map(|it| old.remove(it));
-        let digest = Digest::from_bytes(
-            Value::from_iter(
-                [json!(name.name), json!(id), json!(directory)]
-                    .into_iter()
-                    .chain(clusters.as_deref().map(Value::from)),
-            )
-            .to_string()
-            .as_bytes(),
-        );
-        let fresh = format!(
-            "{}-{:.100}-{:.8}",
-            name.name,
-            id.name.replace('.', "-"),
-            digest.hex()
-        );
-        let copy = own.as_deref().map_or(&*fresh, meta::name);
-        let metadata = json!({"name": copy, "labels": {ROOT: name.name, FOR_NAMESPACE: id.namespace}, "annotations": {FOR_NAME: id.name, FOR_DIRECTORY: directory, FOR_CLUSTERS: clusters}});
-        machinery::patch::merge_patch(
-            &mut object,
-            &json!({"apiVersion": "v1", "kind": resource.kind, "metadata": metadata}),
-        );
-        let written = match own {
-            Some(_) => hub.client.replace(&resource, namespace, copy, &object).await,
-            None => hub.client.create(&resource, namespace, &object).await,
-        };
-        written.map_err(failed())?;
-        writeln!(out, "{kind}/{copy} copied for {}", scope.describe())?;
+    if options.file.is_some() && options.objects.len() > 1 {
+        return Err(Error::Usage(
+            "-f: name only the object that the file has".to_owned(),
+        ));
     }
-    delete(last, out).await?;
+    let objects = BTreeSet::from_iter(&options.objects);
+    objects.iter().try_for_each(|it| parse(it).map(drop))?;
+    let (namespace, live) = (super::namespace(hub, name)?, super::get(hub, name).await?);
+    let planned = json!({"metadata": {"namespace": namespace, "name": name.name}, "spec": {"path": options.path, "clusterSelector": {}}});
+    let (mut all, mut failures) = (Vec::new(), Failures::default());
+    for object in objects {
+        let read = Copies::read(hub, live.as_ref().unwrap_or(&planned), object, options).await;
+        failures.record(read.map(|it| all.push(it)))?;
+    }
+    failures.finish()?;
+    for copies in all {
+        copies.write(hub, options, out).await?;
+    }
     if live.is_some() {
         change(hub, name, Operation::Sync { force: false, now }, DryRunMode::No).await?;
         writeln!(

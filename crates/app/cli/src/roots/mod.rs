@@ -1,5 +1,6 @@
 //! What the `source` commands do for a [root](fleet_api::roots).
 
+mod argocd_clusters;
 mod copy;
 mod hand_back;
 
@@ -22,6 +23,8 @@ use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
+pub use self::argocd_clusters::{ClusterSecrets, copy_from_argocd};
+pub(crate) use self::copy::preview_copies;
 pub use self::copy::{CopyOptions, copy};
 pub use self::hand_back::hand_back;
 pub(crate) use self::originals::warn_of_copies;

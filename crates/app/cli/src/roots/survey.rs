@@ -1,15 +1,18 @@
-//! What the dry run of a root finds in its clusters besides the objects: the old tool's state, and the agents' permissions.
+//! What the dry run of a root finds in its clusters besides the objects: the old tool's state, the values of releases, and the agents' permissions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use adoption::flux::live::{Comparison, missing_flags};
-use adoption::{Findings, Tree};
+use adoption::{Describe as _, Finding, Findings, Tree};
 use application::plan::Plan;
 use fleet_api::feed::Feed;
+use fleet_api::helm_values::layers::Layered;
+use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
+use fleet_api::releases::VALUES;
 use fleet_api::roots::IF_SERVED;
 use fleet_api::sources::{Source, SourceFormat};
+use fleet_client::Hub;
 use fleet_client::resolve::{ApiDiscovery, for_object};
-use fleet_client::{Hub, sanitize};
 use gitops::roots::Applications;
 use gitops::takeover::member::{self, Member};
 use machinery::meta;
@@ -19,21 +22,37 @@ use crate::Error;
 
 const MAX_NAMED_CLUSTERS: usize = 5;
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Note {
-    Warning(String),
-    Problem(String),
+/// What a dry run has found.
+#[derive(Default)]
+pub(crate) struct Found {
+    /// The most important first.
+    pub(crate) warnings: Findings,
+    pub(crate) errors: Findings,
 }
 
-pub(super) fn name_clusters(names: &[&str]) -> String {
+pub(crate) fn name_clusters(names: &[&str]) -> String {
     match names.split_at_checked(MAX_NAMED_CLUSTERS) {
         Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
         Some(_) | None => names.join(", "),
     }
 }
 
-/// Prints the warnings, and returns the problems. Each is reported once, with its clusters.
-pub(crate) async fn run(hub: &Hub, root: &Value, all: &Applications, plan: &Plan) -> Result<Findings, Error> {
+/// Returns each finding once, with the names of its clusters.
+fn merge<'a>(all: impl Iterator<Item = (&'a str, &'a Findings)>) -> Findings {
+    let mut merged = Vec::<(&Finding, Vec<&str>)>::new();
+    for (cluster, finding) in all.flat_map(|(cluster, all)| all.iter().map(move |it| (cluster, it))) {
+        match merged.iter_mut().find(|it| it.0 == finding) {
+            Some((_, clusters)) => clusters.push(cluster),
+            None => merged.push((finding, vec![cluster])),
+        }
+    }
+    merged
+        .into_iter()
+        .map(|(it, clusters)| it.clone().within(format!("in {}", name_clusters(&clusters))))
+        .collect()
+}
+
+pub(crate) async fn run(hub: &Hub, root: &Value, all: &Applications, plan: &Plan) -> Result<Found, Error> {
     let (clusters, kinds) = (
         application::source::list_clusters(hub, root).await?,
         hub.discover().await?,
@@ -51,57 +70,88 @@ pub(crate) async fn run(hub: &Hub, root: &Value, all: &Applications, plan: &Plan
         .known()
         .unwrap_or(SourceFormat::Flux);
     let title = tool.title();
-    if all.expansion.instances.contains_key("") {
-        hub.warn("a cluster cannot see whether an Argo CD elsewhere has stopped; stop its application and ApplicationSet controllers before the takeover");
-    }
+
     let results = member::each(hub, &clusters, async |member| {
         let (tree, controllers) = (member.tree(root, all)?, member.controllers(tool).await?);
         let surprises = match tool {
             SourceFormat::Flux => member
                 .definitions()
                 .await
-                .map(|it| Comparison::new(tree, &it).surprises().collect()),
+                .map(|it| Comparison::new(tree, &it).surprises()),
             SourceFormat::Argocd => {
                 gitops::takeover::argocd::surprises(&member, root, &controllers, all).await
             }
         };
-        let mut warnings = surprises
-            .unwrap_or_else(|it| vec![format!("{title}'s definitions are not compared with Git: {it}")]);
-        warnings.extend(tool.stop_command(&controllers).map(|it| {
-            format!("{title} is running; before the takeover, stop it in each of these clusters with `{it}`")
-        }));
-        let flags = Some(missing_flags(root, tree, &controllers).join(" ")).filter(|it| !it.is_empty());
-        let mut problems = Vec::from_iter(
-            flags.map(|it| format!("Flux confines its tenants, and the root would not; add {it}")),
-        );
+        let mut found = Found::default();
+        if let Some(command) = tool.stop_command(&controllers) {
+            let remedy = format!("before the takeover, stop it in each of these clusters with `{command}`");
+            found.warnings.add(format!("{title} is running").remedy(remedy));
+        }
+        found
+            .warnings
+            .add(surprises.unwrap_or_else(|it| {
+                format!("{title}'s definitions are not compared with Git: {it}").into()
+            }));
+        let values = missing_values(&member, tree).await;
+        found
+            .warnings
+            .add(values.unwrap_or_else(|it| format!("the values of releases are not checked: {it}").into()));
+        let flags = missing_flags(root, tree, &controllers).join(" ");
+        if !flags.is_empty() {
+            found
+                .errors
+                .add("Flux confines its tenants, and the root would not".remedy(format!("add {flags}")));
+        }
         if is_deployer {
-            problems.extend(missing_permissions(&member, tree, plan, &kinds).await?);
+            found.errors.add(Findings::from_iter(
+                missing_permissions(&member, tree, plan, &kinds).await?,
+            ));
         }
-        Ok(Vec::from_iter(
-            warnings
-                .into_iter()
-                .map(Note::Warning)
-                .chain(problems.into_iter().map(Note::Problem)),
-        ))
+        Ok(found)
     });
-    let (mut findings, mut problems) = (BTreeMap::<_, Vec<_>>::new(), Findings::default());
-    for (result, cluster) in results.await.into_iter().zip(&clusters) {
-        for finding in result.unwrap_or_else(|it| {
-            vec![Note::Warning(format!(
-                "{title} and the agent's permissions are not checked: {it}"
-            ))]
-        }) {
-            findings.entry(finding).or_default().push(meta::name(cluster));
+    let unchecked = |it| Found {
+        warnings: format!("{title} and the agent's permissions are not checked: {it}").into(),
+        ..Found::default()
+    };
+    let results = Vec::from_iter(results.await.into_iter().map(|it| it.unwrap_or_else(unchecked)));
+    let named = || clusters.iter().map(|it| meta::name(it)).zip(&results);
+    let mut warnings = Findings::default();
+    if all.expansion.instances.contains_key("") {
+        let remedy = "stop its application and ApplicationSet controllers before the takeover";
+        warnings.add("a cluster cannot see whether an Argo CD elsewhere has stopped".remedy(remedy));
+    }
+    warnings.add(merge(named().map(|it| (it.0, &it.1.warnings))));
+    Ok(Found {
+        warnings,
+        errors: merge(named().map(|it| (it.0, &it.1.errors))),
+    })
+}
+
+/// Names the Secrets and ConfigMaps that releases would read in a cluster, and that it lacks.
+async fn missing_values(member: &Member, tree: &Tree) -> Result<Findings, String> {
+    let releases = tree.values().flat_map(|it| it.content.parts.iter().skip(1));
+    let values = releases.filter_map(|it| Layered::split(&it.objects.first()?[VALUES]).ok());
+    let required = values
+        .flat_map(|it| it.layers)
+        .filter(|it| it.value.is_none() && !it.optional && !it.name.is_empty());
+    let mut missing = Vec::new();
+    for (is_secret, namespace, name) in
+        BTreeSet::from_iter(required.map(|it| (it.is_secret(), it.namespace.unwrap_or_default(), it.name)))
+    {
+        let resource = if is_secret { SECRETS } else { CONFIG_MAPS };
+        if member
+            .client
+            .get_opt(&resource, Some(&namespace), &name)
+            .await
+            .map_err(member::describe)?
+            .is_none()
+        {
+            missing.push(format!("{}/{namespace}/{name}", resource.kind.to_lowercase()));
         }
     }
-    for (finding, names) in findings {
-        let names = name_clusters(&names);
-        match finding {
-            Note::Warning(it) => hub.warn(&sanitize(&format!("in {names}: {it}"))),
-            Note::Problem(it) => problems.add(format!("in {names}: {it}")),
-        }
-    }
-    Ok(problems)
+    let finding = format!("releases would wait for the values in {}", missing.join(", "))
+        .remedy("create these there, unless an operator does");
+    Ok(missing.first().map(|_| finding).into_iter().collect())
 }
 
 /// The plan also has the objects of charts. `kinds` guesses the resources whose CRDs are yet to be installed.

@@ -144,6 +144,7 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
             }
             SUSPENDED => (Severity::Warning, "Resume", "resume"),
             MODIFIED => (Severity::Warning, "Restore the commit", "sync --force"),
+            "Held" => (Severity::Error, "Fix the cause, and then", "sync"),
             _ => (Severity::Error, "Retry", "sync"),
         };
         let summary = format!("Source {name} is not synced");

@@ -81,6 +81,7 @@ tombolo clusters label edge-7 env=prod"),
 tombolo clusters label edge-7 env=prod canary-
 # Change a label of several clusters
 tombolo clusters label -l region=eu env=staging --overwrite"),
+    ("clusters copy-from-argocd", "tombolo clusters copy-from-argocd management"),
     ("clusters remove", "# Remove a cluster and what was delivered to it
 tombolo clusters remove edge-7
 # Remove a cluster and leave its applications running

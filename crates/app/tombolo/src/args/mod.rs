@@ -46,7 +46,9 @@ pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
 pub(crate) use source::{SourceCommand, SourceControllerArgs};
 use static_pod::StaticPodArgs;
-pub(crate) use status::{ClustersArgs, ClustersCommand, CompletionArgs, PauseArgs, PurgeArgs, StatusArgs};
+pub(crate) use status::{
+    ClustersArgs, ClustersCommand, CompletionArgs, CopyFromArgocdArgs, PauseArgs, PurgeArgs, StatusArgs,
+};
 pub(crate) use write::{ApplyArgs, CreateArgs, DeleteArgs};
 
 /// Manage many Kubernetes clusters from one hub: deliver applications, search their objects, run edge nodes.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use application::subscription::ClusterSelector;
 use clap::{Args, Subcommand};
+use cli::sources::DryRunOutput;
 use fleet_api::sources::{ArgocdSettings, FluxFlags};
 use fleet_client::SubscriptionName;
 use serde_json::{Value, json};
@@ -45,7 +46,7 @@ pub(crate) enum SourceCommand {
     Suspend(TargetArgs),
     /// Deliver new revisions again.
     Resume(TargetArgs),
-    /// Copy a Secret or ConfigMap that a root's definitions name from the clusters to the hub.
+    /// Copy Secrets and ConfigMaps that a root's definitions name from the clusters to the hub.
     Copy(CopyArgs),
     /// Return a root's objects and releases to Flux or Argo CD, and delete the root.
     HandBack {
@@ -70,9 +71,9 @@ pub(crate) struct CopyArgs {
     /// The root. It need not exist yet.
     #[arg(value_name = "[NAMESPACE/]ROOT")]
     pub(crate) name: SubscriptionName,
-    /// The object in the clusters. KIND is secret or configmap.
-    #[arg(value_name = "KIND/NAMESPACE/NAME")]
-    object: String,
+    /// The objects in the clusters. KIND is secret or configmap.
+    #[arg(value_name = "KIND/NAMESPACE/NAME", required = true)]
+    objects: Vec<String>,
     /// The path of a root that does not exist yet, so that each directory can have its own copy.
     #[arg(long, value_name = "DIR")]
     path: Option<String>,
@@ -97,7 +98,7 @@ pub(crate) struct CopyArgs {
 impl CopyArgs {
     pub(crate) fn options(&self) -> cli::roots::CopyOptions {
         cli::roots::CopyOptions {
-            object: self.object.clone(),
+            objects: self.objects.clone(),
             file: self.filename.as_deref().map(Into::into),
             directory: self.directory.clone(),
             path: self.path.clone(),
@@ -174,12 +175,18 @@ pub(crate) struct AddArgs {
     /// Write nothing. Fetch and build on this machine, list all problems, and show what would change in the clusters.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// For the dry run of a root: print its tree, and every change and finding.
+    #[arg(long, requires_all = ["dry_run", "from"], conflicts_with = "build_only")]
+    details: bool,
+    /// For the dry run of a root: print all of that as a document.
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"], requires_all = ["dry_run", "from"], conflicts_with_all = ["build_only", "details"])]
+    output: Option<String>,
     /// End the dry run after the build, and print its objects as YAML.
     #[arg(long, requires = "dry_run")]
     pub(crate) build_only: bool,
     /// Also print the values of Secrets, decrypted.
     #[arg(long, requires = "build_only")]
-    pub(crate) show_secrets: bool,
+    show_secrets: bool,
     /// For the dry run, a Docker credential helper on this machine, in place of the controllers'. May be repeated.
     #[arg(long, value_name = "HOST=HELPER", requires = "dry_run")]
     pub(crate) credential_helper: Vec<helm::CredentialHelper>,
@@ -188,6 +195,20 @@ pub(crate) struct AddArgs {
 }
 
 impl AddArgs {
+    pub(crate) fn dry_run_output(&self) -> DryRunOutput {
+        if self.build_only {
+            DryRunOutput::Objects {
+                show_secrets: self.show_secrets,
+            }
+        } else if self.output.is_some() {
+            DryRunOutput::Json
+        } else if self.details {
+            DryRunOutput::Details
+        } else {
+            DryRunOutput::Changes
+        }
+    }
+
     pub(crate) fn spec(&self) -> Result<Value, cli::Error> {
         let [secret, webhook] =
             [&self.secret, &self.webhook_secret].map(|it| it.as_ref().map(|name| json!({"name": name})));

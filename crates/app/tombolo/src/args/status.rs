@@ -66,6 +66,10 @@ pub(crate) enum ClustersCommand {
         #[command(flatten)]
         yes: super::write::YesArgs,
     },
+    /// Copy the labels, annotations and server of Argo CD's cluster Secrets to the member clusters of those names.
+    ///
+    /// Shows the changes first, and asks on a terminal. Members cannot write the copied annotations. No credential is copied.
+    CopyFromArgocd(CopyFromArgocdArgs),
     /// Remove a member cluster from the fleet, and delete what was delivered to it.
     ///
     /// Needs only the hub. The cluster stays out, also while its agent runs, until `tombolo join` is run for its name.
@@ -120,6 +124,24 @@ pub(crate) enum ClustersCommand {
         #[arg(short, long)]
         yes: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CopyFromArgocdArgs {
+    /// The member in which Argo CD runs.
+    #[arg(required_unless_present = "filename")]
+    pub(crate) cluster: Option<String>,
+    /// Read the Secrets from this file, or - for standard input, instead of a member.
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["cluster", "argocd_namespace"])]
+    pub(crate) filename: Option<String>,
+    /// The namespace in which Argo CD runs.
+    #[arg(long, value_name = "NAME", default_value = "argocd")]
+    pub(crate) argocd_namespace: String,
+    /// Only show the changes.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) yes: super::write::YesArgs,
 }
 
 #[derive(Debug, Args)]

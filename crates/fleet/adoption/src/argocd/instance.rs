@@ -9,12 +9,11 @@ use machinery::meta;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::given;
+use super::{SECRET_TYPE, given};
 use crate::{Describe as _, Finding, Object};
 
 pub(super) const LOCAL_SERVER: &str = "https://kubernetes.default.svc";
 pub(super) const LOCAL_NAME: &str = "in-cluster";
-const SECRET_TYPE: &str = "argocd.argoproj.io/secret-type";
 
 /// All that a definition can learn of a ManagedCluster.
 #[derive(Debug, Clone, Serialize)]

@@ -1,7 +1,6 @@
 //! Compares the definitions in Git with those that Argo CD has, before a takeover and for handing back.
 
 use fleet_api::argocd::{TRACKING_ID, TRACKING_LABELS, application_of};
-use fleet_api::feed::Feed;
 use machinery::json::items;
 use machinery::meta;
 use machinery::patch::merge_patch;
@@ -9,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::marks::Policy;
 use super::{APPLICATION, FINALIZER, SET, Translation};
-use crate::Id;
+use crate::{Describe as _, Finding, Id};
 
 /// Returns the kind and name of the definition that has made another.
 fn parent(object: &Value) -> Option<(&'static str, String)> {
@@ -70,26 +69,29 @@ impl Translation {
     }
 
     /// Returns how a root would differ from what Argo CD does with a live definition.
-    pub fn surprise(&self, live: &Value) -> Option<String> {
+    pub fn surprise(&self, live: &Value) -> Option<Finding> {
         let problem = match self.defined(live) {
-            _ if live["operation"].is_object() => "is being synced; let that finish before you stop Argo CD",
+            _ if live["operation"].is_object() => {
+                "it is being synced".remedy("let that finish before you stop Argo CD")
+            }
             Some(it) if Policy::of(it).is_automated() && !Policy::of(live).is_automated() => {
-                "is automated in Git but not in the cluster, and the root follows Git"
+                "it is automated in Git but not in the cluster, and the root follows Git".into()
             }
             None if self.is_top(live) && !Policy::of(live).is_automated() => {
-                "is not automated, and the root is; for that, commit it in the root's path"
+                "it is not automated, and the root is".remedy("for that, commit it in the root's path")
             }
             None if meta::kind(live) == super::PROJECT && meta::name(live) == "default" => {
                 let open = serde_json::json!({"sourceRepos": ["*"], "destinations": [{"server": "*", "namespace": "*"}], "clusterResourceWhitelist": [{"group": "*", "kind": "*"}]});
                 (live["spec"] != open).then_some(())?;
-                "is not in Git, so its limits do not apply"
+                "it is not in Git, so its limits do not apply".remedy("commit it")
             }
             None if !self.is_top(live) => {
-                "is in the cluster but not in Git; if it delivers the root's path, name it with --argocd-application"
+                "it is in the cluster but not in Git, so nothing updates its objects"
+                    .remedy("commit it, or name it with --argocd-application if it delivers the root's path")
             }
             Some(_) | None => return None,
         };
-        Some(format!("{} {problem}", Feed::from_object(live)))
+        Some(problem.of(live))
     }
 
     /// Returns the live definitions that have left Git. Children come first, because only their parents prove their origin.

@@ -2,6 +2,7 @@
 //! Application, `source` builds the objects, `marks` says how they are synced, and `project` whether they are allowed.
 
 mod chart;
+mod cluster_secret;
 mod generators;
 mod instance;
 mod kustomize;
@@ -19,6 +20,7 @@ use globset::{GlobBuilder, GlobMatcher};
 use machinery::meta;
 use serde_json::Value;
 
+pub use self::cluster_secret::{ClusterSecret, SECRET_TYPE};
 pub use self::instance::{Cluster, Instance};
 pub use self::project::allows_repository;
 pub use self::walk::{Translation, Translator};

@@ -89,6 +89,26 @@ fn application(set: &Value, template: &Value, parameters: &Value) -> Result<Valu
     Ok(result)
 }
 
+fn reads_clusters(generator: &Value) -> bool {
+    generator["clusters"].is_object()
+        || ["matrix", "merge"]
+            .iter()
+            .any(|it| items(&generator[it]["generators"]).any(reads_clusters))
+}
+
+/// Describes a generator that yields no Application.
+pub(super) fn no_results(set: &Value, index: usize) -> Finding {
+    let remedy = if reads_clusters(&set["spec"]["generators"][index]) {
+        "if it has some in Argo CD, the clusters lack their labels, which `tombolo clusters copy-from-argocd` copies"
+    } else {
+        "if it has some in Argo CD, check its repository, revision and paths"
+    };
+    "it has no results"
+        .remedy(remedy)
+        .at(format!("spec.generators[{index}]"))
+        .of(set)
+}
+
 /// Returns the Applications of each generator.
 pub(super) fn generate(
     set: &Value,

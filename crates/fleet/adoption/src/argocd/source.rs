@@ -161,6 +161,14 @@ pub(super) fn build(
             (None, None) if given(&source["ref"]).is_some() => continue,
             (None, None) => return Err("it needs a path or a chart".at(field).into()),
         };
+        let url = text(&source["repoURL"]);
+        if url.is_empty() || url.contains("{{") || url.contains("<no value>") {
+            let remedy = "if an ApplicationSet takes it from a cluster's annotation, copy that with `tombolo clusters copy-from-argocd`";
+            return Err(format!("{url:?} is not a URL")
+                .remedy(remedy)
+                .at(format!("{field}.repoURL"))
+                .into());
+        }
         let built = Builder {
             application,
             cluster,

@@ -51,6 +51,8 @@ pub struct Translation {
     pub local: Option<String>,
     /// If the AppProject `default` is defined: the applications below the root's path that lead to it.
     pub default_project: Option<Vec<String>>,
+    /// The generators that have no results.
+    pub empty_generators: Findings,
 }
 
 /// A definition that is yet to be translated, and the name of its Source.
@@ -596,6 +598,11 @@ impl<'a> Walk<'a> {
         );
         let is_one_each = clusters.len() > 1 && clusters.len() == all.iter().flatten().count();
         for (index, applications) in all.iter().enumerate() {
+            if applications.is_empty() {
+                self.result
+                    .empty_generators
+                    .add(set::no_results(set, index).in_file(&found.1.position));
+            }
             let mut generator = (
                 format!("{}/{index}", found.0),
                 Application {

@@ -137,10 +137,12 @@ pub(super) fn build(
                 "a tenant does not get the root's keys, so set spec.decryption.secretRef to a Secret in {} with a key of its own",
                 meta::namespace(definition)
             )))
-        } else {
+        } else if spec["decryption"].is_object() {
             Stop::Hold(held(
-                "the Kustomization needs spec.decryption, with a secretRef or the root's --decryption-secret",
+                "give the root its keys with --decryption-secret, or set spec.decryption.secretRef",
             ))
+        } else {
+            Stop::Hold(held("the Kustomization needs spec.decryption"))
         });
     }
     let (mut post_build, mut objects) = (PostBuild::read(definition, &built, scope)?, Vec::new());

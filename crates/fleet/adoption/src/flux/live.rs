@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::{KUSTOMIZATION, installation};
 use crate::{Application, Id, Tree};
+use crate::{Describe as _, Finding, Findings};
 
 /// The field manager with which Flux applies.
 pub const FIELD_MANAGER: &str = "kustomize-controller";
@@ -80,24 +81,25 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns what only the cluster knows, so that a root would differ from Flux.
-    pub fn surprises(&self) -> impl Iterator<Item = String> {
+    pub fn surprises(&self) -> Findings {
         let definitions = self.live.iter().filter_map(|(key, live)| {
             let problem = match self.defined.get(key) {
                 Some(it) if live["spec"]["suspend"] == true && it["spec"]["suspend"] != true => {
-                    "is suspended only in the cluster, so the root delivers it; commit spec.suspend"
+                    "it is suspended only in the cluster, so the root delivers it"
+                        .remedy("commit spec.suspend")
                 }
                 None if self.origin(live).is_none_or(|it| it.0.is_read) => {
-                    "is in the cluster but not in Git, so nothing updates its objects"
+                    "it is in the cluster but not in Git, so nothing updates its objects".remedy("commit it")
                 }
                 Some(_) | None => return None,
             };
-            Some(format!("{} {} {problem}", key.0, key.1))
+            Some(problem.of(live))
         });
-        definitions.chain(self.leftovers())
+        definitions.chain(self.leftovers()).collect()
     }
 
     /// Returns the objects that Flux has yet to prune. An entry of its inventory is `NAMESPACE_NAME_GROUP_KIND`.
-    fn leftovers(&self) -> Vec<String> {
+    fn leftovers(&self) -> Vec<Finding> {
         let parts = self.tree.values().filter_map(|it| it.content.parts.first());
         let objects = parts.flat_map(|it| it.objects.iter().chain(&it.skipped));
         let built = BTreeSet::from_iter(objects.flat_map(|it| {
@@ -119,10 +121,8 @@ impl<'a> Comparison<'a> {
                 );
                 let name = key.1.to_string();
                 (!built.contains(&key) && !self.live.contains_key(&key)).then(|| {
-                    format!(
-                        "{kind} {} has left Git since Flux last ran, so nothing deletes it",
-                        name.trim_start_matches('/')
-                    )
+                    "it has left Git since Flux last ran, so nothing deletes it"
+                        .within(format!("{kind} {}", name.trim_start_matches('/')))
                 })
             })
             .collect()
@@ -261,10 +261,10 @@ mod tests {
             "ns_top_kustomize.toolkit.fluxcd.io_Kustomization",
         ];
         live["status"]["inventory"]["entries"] = ids.map(|id| json!({"id": id})).into();
-        let found = Vec::from_iter(Comparison::new(&Tree::from([(String::new(), top)]), &[live]).surprises());
+        let found = Comparison::new(&Tree::from([(String::new(), top)]), &[live]).surprises();
         assert_eq!(
-            found,
-            ["ConfigMap old/a has left Git since Flux last ran, so nothing deletes it"]
+            found.to_string(),
+            "ConfigMap old/a: it has left Git since Flux last ran, so nothing deletes it"
         );
     }
 

@@ -12,7 +12,7 @@ use super::envsubst::Variables;
 use super::inventory::is_placeholder;
 use super::kustomization::is_encrypted;
 use crate::scope::{Scope, Stop};
-use crate::{Built, Describe as _, Finding, Id};
+use crate::{Built, Describe as _, Finding, Findings, Id};
 
 const SUBSTITUTE: &str = "kustomize.toolkit.fluxcd.io/substitute";
 
@@ -27,7 +27,11 @@ pub(super) struct PostBuild {
 
 impl PostBuild {
     pub(super) fn read(definition: &Value, built: &Built, scope: &Scope<'_>) -> Result<Self, Stop> {
-        let (spec, mut all) = (&definition["spec"]["postBuild"], Self::default());
+        let (spec, mut all, mut missing) = (
+            &definition["spec"]["postBuild"],
+            Self::default(),
+            Findings::default(),
+        );
         for (index, reference) in items(&spec["substituteFrom"]).enumerate() {
             let field = format!("spec.postBuild.substituteFrom[{index}]");
             let (kind, id) = (
@@ -42,7 +46,11 @@ impl PostBuild {
             let object = match (scope.object(kind, &id), own) {
                 (Ok(found), Some(own)) if is_encrypted(&found) => own.clone(),
                 (Err(_), Some(own)) => own.clone(),
-                (found, _) => found.at(&field)?,
+                (Ok(found), _) => found,
+                (Err(stop), None) => {
+                    missing.add(stop.findings().at(&field));
+                    continue;
+                }
             };
             for part in ["data", "stringData"] {
                 all.add(&object, part)
@@ -51,6 +59,7 @@ impl PostBuild {
                     .at(&field)?;
             }
         }
+        missing.finish().map_err(Stop::Missing)?;
         all.add(spec, "substitute").at("spec.postBuild.substitute")?;
         all.is_enabled = !all.variables.values.is_empty() || spec["substituteStrategy"] == "Always";
         Ok(all)

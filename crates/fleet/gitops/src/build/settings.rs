@@ -1,6 +1,7 @@
 //! The arguments of a build besides its commit.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use fleet_api::sources::{ChartMode, Source};
 use helm::Helm;
@@ -85,4 +86,6 @@ pub struct Context {
     pub(crate) keys: Option<Keys>,
     /// Those of the last build with these keys, so that a commit runs `sops` only for what it changes.
     pub(crate) plaintexts: Plaintexts,
+    /// Counts the builds of a root that have ended.
+    pub(crate) builds: Arc<AtomicUsize>,
 }

@@ -53,6 +53,7 @@ pub async fn expand_checkout(
         &crate::Target::new(reference, ""),
         files(root, directory, context).await?,
         context,
+        &crate::roots::Copies::read(&hub.client, root).await?,
         crate::ManualParents::AsRecorded,
     )
     .await

@@ -109,6 +109,7 @@ impl Reconciler {
             keys: self.keys(source).await?,
             plaintexts: self.builds.plaintexts(&ObjectKey::from_object(source)),
             remotes: self.remotes_of(source, attempt).await?,
+            builds: Arc::default(),
         })
     }
 

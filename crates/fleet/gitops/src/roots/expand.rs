@@ -311,6 +311,7 @@ impl Expander {
             if attempt.is_pending() {
                 pending.push(attempt);
             } else {
+                context.builds.fetch_add(1, Ordering::Relaxed);
                 self.results.insert(key, result);
             }
         }

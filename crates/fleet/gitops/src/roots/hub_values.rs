@@ -31,56 +31,75 @@ impl Copy {
 #[derive(Default)]
 pub struct Copies(BTreeMap<(String, Id), Vec<Copy>>);
 
+/// Returns the kind and name of the object in the clusters that a copy stands for.
+fn original(kind: &str, copy: &Value) -> (String, Id) {
+    let (namespace, name) = (meta::label(copy, FOR_NAMESPACE), meta::annotation(copy, FOR_NAME));
+    (
+        kind.to_owned(),
+        Id::new(namespace.unwrap_or_default(), name.unwrap_or(meta::name(copy))),
+    )
+}
+
 impl Copies {
     /// # Errors
     /// If the hub cannot be read, or two copies are for the same clusters.
     pub async fn read(client: &Client, root: &Value) -> Result<Self, String> {
-        let (namespace, mut all) = (meta::namespace(root), BTreeMap::<_, Vec<Copy>>::new());
+        let (namespace, mut all) = (meta::namespace(root), Self::default());
         let options = ListOptions::labels(format!("{ROOT}={},{FOR_NAMESPACE}", meta::name(root)));
         for resource in [SECRETS, CONFIG_MAPS] {
             let (kind, listed) = (
-                resource.kind.to_string(),
+                &resource.kind,
                 client.list_all(&resource, Some(namespace), &options).await,
             );
-            for it in listed
-                .map_err(|it| format!("cannot list the {kind}s in {namespace}: {}", Chain(&it)))?
-                .items
-            {
-                let id = Id::new(
-                    meta::label(&it, FOR_NAMESPACE).unwrap_or_default(),
-                    meta::annotation(&it, FOR_NAME).unwrap_or(meta::name(&it)),
-                );
-                let copy = json!({
-                    "apiVersion": "v1", "kind": kind, "metadata": {"namespace": namespace, "name": meta::name(&it)},
-                    "type": it["type"], "data": it["data"],
-                });
-                let directory = meta::annotation(&it, FOR_DIRECTORY).map(str::to_owned);
-                let clusters = meta::annotation(&it, FOR_CLUSTERS)
-                    .into_iter()
-                    .flat_map(|it| it.split(','));
-                let (clusters, known) = (
-                    BTreeSet::from_iter(clusters.map(str::to_owned)),
-                    all.entry((kind.clone(), id.clone())).or_default(),
-                );
-                let overlaps = |it: &&Copy| {
-                    it.directory == directory
-                        && (it.clusters == clusters || !it.clusters.is_disjoint(&clusters))
-                };
-                if let Some(Copy { object: other, .. }) = known.iter().find(overlaps) {
-                    return Err(format!(
-                        "the {kind}s {} and {} in {namespace} both stand for {id}",
-                        meta::name(other),
-                        meta::name(&it)
-                    ));
-                }
-                known.push(Copy {
-                    directory,
-                    clusters,
-                    object: copy.into(),
-                });
-            }
+            let listed =
+                listed.map_err(|it| format!("cannot list the {kind}s in {namespace}: {}", Chain(&it)))?;
+            listed.items.iter().try_for_each(|it| all.add(kind, it))?;
         }
-        Ok(Self(all))
+        Ok(all)
+    }
+
+    /// Returns them as they would be once `source copy` has written these.
+    pub(crate) fn replaced_by(mut self, copies: &[Value]) -> Result<Self, String> {
+        for it in copies {
+            self.0.remove(&original(meta::kind(it), it));
+        }
+        copies.iter().try_for_each(|it| self.add(meta::kind(it), it))?;
+        Ok(self)
+    }
+
+    fn add(&mut self, kind: &str, stored: &Value) -> Result<(), String> {
+        let (key, namespace, name) = (
+            original(kind, stored),
+            meta::namespace(stored),
+            meta::name(stored),
+        );
+        let object = json!({
+            "apiVersion": "v1", "kind": kind, "metadata": {"namespace": namespace, "name": name},
+            "type": stored["type"], "data": stored["data"],
+        });
+        let directory = meta::annotation(stored, FOR_DIRECTORY).map(str::to_owned);
+        let clusters = meta::annotation(stored, FOR_CLUSTERS)
+            .into_iter()
+            .flat_map(|it| it.split(','));
+        let (clusters, known) = (
+            BTreeSet::from_iter(clusters.map(str::to_owned)),
+            self.0.entry(key.clone()).or_default(),
+        );
+        let overlaps = |it: &&Copy| {
+            it.directory == directory && (it.clusters == clusters || !it.clusters.is_disjoint(&clusters))
+        };
+        if let Some(other) = known.iter().find(overlaps).map(|it| meta::name(&it.object)) {
+            return Err(format!(
+                "the {kind}s {other} and {name} in {namespace} both stand for {}",
+                key.1
+            ));
+        }
+        known.push(Copy {
+            directory,
+            clusters,
+            object: object.into(),
+        });
+        Ok(())
     }
 
     /// Returns the kind and name of each object that has a copy.

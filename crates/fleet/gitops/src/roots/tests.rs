@@ -551,7 +551,7 @@ async fn the_roots_keys_are_not_for_a_tenant() {
     let (as_team, admin) = (x("serviceAccountName: team"), ks("z", "path: admin"));
     // This root has no keys, so a Kustomization that would get them is told to add some.
     let (granted, denied) = (
-        "the root's --decryption-secret",
+        "give the root its keys with --decryption-secret",
         "a tenant does not get the root's keys",
     );
     for (platform, tenant, expected) in [

@@ -1,5 +1,6 @@
 //! Reads and restores the definitions in the cluster of an Argo CD.
 
+use adoption::Findings;
 use adoption::argocd::{KINDS, Translation};
 use fleet_api::argocd::{GROUP, TRACKING_LABELS, scale_command};
 use fleet_api::feed::Feed;
@@ -70,16 +71,16 @@ pub async fn surprises(
     root: &Value,
     controllers: &[Value],
     all: &Applications,
-) -> Result<Vec<String>, String> {
+) -> Result<Findings, String> {
     let Some(instance) = instance(member, all) else {
-        return Ok(Vec::new());
+        return Ok(Findings::default());
     };
     let label = missing_label(member, root, controllers).await?;
     Ok(definitions(member)
         .await?
         .iter()
         .filter_map(|it| instance.surprise(it))
-        .chain(label)
+        .chain(label.map(Into::into))
         .collect())
 }
 

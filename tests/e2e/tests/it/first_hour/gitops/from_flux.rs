@@ -174,8 +174,8 @@ fn the_dry_run_reports_what_only_the_clusters_know(terminal: &mut Terminal) {
         &terminal.run("! add --dry-run"),
         &[
             "in production: Flux is running",
-            "flux-system/manual is in the cluster but not in Git",
-            "flux-system/infra is suspended only in the cluster",
+            "flux-system/manual: it is in the cluster but not in Git",
+            "flux-system/infra: it is suspended only in the cluster",
             "add --default-service-account tenant",
         ],
     );
@@ -252,7 +252,7 @@ fn an_empty_cluster_gets_a_kind_that_a_release_defines() {
     let flags = "--print-rights --allow apiextensions.k8s.io/customresourcedefinitions --allow example.com/tiers --allow persistentvolumes";
     e2e::contains(&refusal, &[&format!("`tombolo join {flags}`")]);
     terminal.run(&format!("tombolo join {flags} | each apply -f -"));
-    let shown = terminal.until(&format!("{add} --dry-run"), &["+ Deployment shop/db"]);
+    let shown = terminal.until(&format!("{add} --dry-run --details"), &["+ Deployment shop/db"]);
     assert!(
         !shown.contains("+ GitRepository") && !shown.contains("shop/hook"),
         "{shown}"

@@ -8,6 +8,7 @@ mod from_flux;
 mod going_back;
 mod install_hooks;
 mod migration;
+mod moving;
 mod releases;
 mod remotes;
 mod roots;

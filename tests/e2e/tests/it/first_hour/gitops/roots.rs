@@ -6,15 +6,15 @@ use super::charts::{has, write};
 use super::releases::start;
 use super::{Terminal, expect};
 
-const ADD: &str = "source add r --url $PWD/deploy --to-all";
+pub(super) const ADD: &str = "source add r --url $PWD/deploy --to-all";
 
-fn map(name: &str, value: &str) -> String {
+pub(super) fn map(name: &str, value: &str) -> String {
     format!(
         "--- {{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, namespace: default}}, data: {{v: '{value}'}}}}\n"
     )
 }
 
-fn kustomization(name: &str, spec: &str) -> String {
+pub(super) fn kustomization(name: &str, spec: &str) -> String {
     format!(
         "--- {{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {{name: {name}, namespace: flux-system}}, \
          spec: {{prune: true, sourceRef: {{kind: GitRepository, name: flux-system}}, {spec}}}}}\n"
@@ -129,7 +129,7 @@ fn an_application_is_pinned_by_a_short_commit_id_below_a_manual_parent() {
     );
     let add = format!("tombolo {ADD} --from argocd --path top");
     e2e::contains(
-        &terminal.run(&format!("commit two && {add} --dry-run")),
+        &terminal.run(&format!("commit two && {add} --dry-run --details")),
         &[
             "ConfigMap default/web",
             "wait for `tombolo rollout approve r.group`",
