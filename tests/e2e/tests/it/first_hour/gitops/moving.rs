@@ -15,15 +15,8 @@ fn paste(terminal: &mut Terminal, file: &str) -> String {
     ))
 }
 
-#[test]
-fn one_dry_run_on_a_terminal_finds_every_layer() {
-    let Some(site) = Site::enter(
-        "first_hour::gitops::moving::one_dry_run_on_a_terminal_finds_every_layer",
-        &[],
-    ) else {
-        return;
-    };
-    let terminal = &mut start(&site, "helm4", 2);
+/// Commits a Flux repository with two remotes, and gives the members the objects that it names.
+fn write_layers(terminal: &mut Terminal) {
     let home = terminal.home.display().to_string();
     let variables = |names: [&str; 2]| {
         let [secret, map] = names;
@@ -79,6 +72,18 @@ fn one_dry_run_on_a_terminal_finds_every_layer() {
          for s in a c; do member $n -n flux-system create secret generic $s --from-literal=$s=hunter$n; done && \
          for m in b d; do member $n -n flux-system create cm $m --from-literal=$m=x; done; done",
     );
+}
+
+#[test]
+fn one_dry_run_on_a_terminal_finds_every_layer() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::moving::one_dry_run_on_a_terminal_finds_every_layer",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut start(&site, "helm4", 2);
+    write_layers(terminal);
     let add = format!("tombolo {ADD} --from flux --path top");
 
     for run in [
