@@ -1,7 +1,7 @@
 # The image that `cargo xtask image` writes, for those who build with Docker:
 #   docker build -t registry.example.com/tombolo:0.6.0 .
 
-FROM golang:1.26-bookworm AS tools
+FROM golang:1.27-bookworm AS tools
 WORKDIR /src
 # The version that the tests run, pinned by go.sum.
 COPY tests/realkube/mod/helm4 .
@@ -11,7 +11,7 @@ RUN CGO_ENABLED=0 go install -ldflags "-s -w" sigs.k8s.io/kustomize/kustomize/v5
 RUN CGO_ENABLED=0 go install -ldflags "-s -w" github.com/getsops/sops/v3/cmd/sops@v3.13.1
 
 # The release workflow runs `cargo xtask dist` in this stage.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends nftables git gpg openssh-client libnss-wrapper python3-venv
 # Zig links the programs against an older glibc than this image's.
 RUN python3 -m venv /opt/zig && /opt/zig/bin/pip install --no-cache-dir cargo-zigbuild==0.24.1 ziglang==0.15.2

@@ -39,8 +39,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
@@ -65,11 +68,12 @@ jobs:
         run: |
           docker run --rm --init --privileged --cgroupns=host -v "$PWD:/src" -w /src -v /lib/modules:/lib/modules:ro \
             -v "$(go env GOROOT):/usr/local/go:ro" -v "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
+            -v "$(dirname "$(dirname "$(command -v node)")"):/opt/node:ro" \
             -v "$RUNNER_TEMP/cache/cargo:/usr/local/cargo/registry" -v "$RUNNER_TEMP/cache/go:/go" -e GOCACHE=/go/build -e GOPATH=/go \
-            rust:1.95-bookworm bash -ec '
+            rust:1.100-bookworm bash -ec '
               git config --system safe.directory "*"
               rustup component add clippy rustfmt
-              PATH=/usr/local/go/bin:$PATH .ci/run ${{ matrix.suite }}
+              PATH=/usr/local/go/bin:/opt/node/bin:$PATH .ci/run ${{ matrix.suite }}
               # Only dependencies are worth caching: a new checkout rebuilds the workspace.
               cargo clean --workspace && rm -f target/debug/*.tar'
           sudo chown -R "$USER" target "$RUNNER_TEMP/cache"
@@ -117,10 +121,10 @@ jobs:
       - uses: actions/download-artifact@v6
         with:
           pattern: "*64"
-      - run: rustup toolchain install 1.95 --profile minimal
+      - run: rustup toolchain install 1.100 --profile minimal
       - name: Merge the architectures
         run: |
-          cargo +1.95 xtask image --merge amd64/image.tar --merge arm64/image.tar --output out/image.tar
+          cargo +1.100 xtask image --merge amd64/image.tar --merge arm64/image.tar --output out/image.tar
           cp -r arm64/archives out
           cp -r amd64/archives out
           sort -u -k2 {amd64,arm64}/archives/SHA256SUMS >out/archives/SHA256SUMS

@@ -40,7 +40,7 @@ pub(crate) fn script() -> anyhow::Result<()> {
         std::fs::copy(console.join(from), folder.join(to))?;
     }
     let lines = [
-        "install --silent --no-audit --ignore-scripts --prefix . eslint@9.39.1 @eslint/js@9.39.1 typescript@5.9.3",
+        "install --silent --no-audit --ignore-scripts --prefix . eslint@10.17.0 @eslint/js@10.0.1 typescript@7.1.2",
         "exec --no -- eslint --max-warnings 0 console.js",
         "exec --no -- tsc --noEmit --strict --allowJs --checkJs --target es2022 console.js",
     ];

@@ -70,18 +70,10 @@ const DUPLICATES: &[(&str, &str)] = &[
     ("thiserror-impl", GOTATUN_IS_BEHIND),
     ("rand_chacha", "oauth2 is behind; ends with its next release"),
     ("sha2", "oauth2 is behind; ends with its next release"),
-    (
-        "tower-http",
-        "reqwest, which oci-client needs, is behind kube; ends with its next release",
-    ),
-    (
-        "netlink-packet-route",
-        "tun-rs is one behind rtnetlink; not built for Linux",
-    ),
-    (
-        "base64",
-        "k8s-openapi and tower-http are one behind; ends with their next releases",
-    ),
+    ("nix", GOTATUN_IS_BEHIND),
+    ("granit-parser", "kube is one behind; ends with its next release"),
+    ("synstructure", "asn1-rs is one behind; costs build time only"),
+    ("base64", "k8s-openapi is one behind; ends with its next release"),
     (
         "const-oid",
         "x509-cert, for PostgreSQL's channel binding, is one behind; ends with its next release",
@@ -92,7 +84,7 @@ const DUPLICATES: &[(&str, &str)] = &[
     ),
     (
         "num-bigint",
-        "mysql_common is one ahead of x509-parser; ends when they agree",
+        "x509-parser is one behind; ends with its next release",
     ),
     (
         "syn",

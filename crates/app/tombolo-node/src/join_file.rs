@@ -83,7 +83,7 @@ impl JoinFile {
             let resource = kubernetes::ALL.iter().find(|resource| resource.kind == kind);
             let resource =
                 resource.with_context(|| format!("--join-file: `tombolo join` prints no {kind}"))?;
-            let namespace = Some(meta::namespace(object)).filter(|_| resource.namespaced);
+            let namespace = resource.namespaced.then_some(meta::namespace(object));
             // Another implementation of multi-cluster Services may own the CRD.
             if *resource == kubernetes::CUSTOM_RESOURCE_DEFINITIONS {
                 let existing = admin.get_opt(resource, None, name).await;

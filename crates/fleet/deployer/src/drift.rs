@@ -171,7 +171,7 @@ pub(crate) fn format_paths(mut paths: Vec<String>) -> String {
 fn fingerprint(desired: &Desired, view: &Value) -> u64 {
     let has_ignored = fields::ignored(&desired.object).next().is_some();
     // Writing an ignored field also removes it from that entry.
-    let owned = Some(&view["metadata"][OWNED_FIELDS]).filter(|_| !has_ignored);
+    let owned = (!has_ignored).then_some(&view["metadata"][OWNED_FIELDS]);
     hash_of(&json!([meta::uid(view), owned, differences(desired, view)]))
 }
 

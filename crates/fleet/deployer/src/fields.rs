@@ -263,7 +263,7 @@ pub(crate) fn overwritten_fields<'a>(before: &'a Value, after: &Value) -> Option
             .paths()
             .into_iter()
             .map(|path| path.iter().map(ToString::to_string).collect());
-        Some((entry["manager"].as_str()?, paths.collect())).filter(|_| !lost.is_empty())
+        (!lost.is_empty()).then_some((entry["manager"].as_str()?, paths.collect()))
     })
 }
 

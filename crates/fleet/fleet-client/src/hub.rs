@@ -210,7 +210,7 @@ impl Hub {
             .clone()
             .filter_map(|it| it.parse().ok())
             .fold(0, u64::max);
-        let id = clock::fnv1a(versions.flat_map(|it| it.bytes().chain([b' '])));
+        let id = clock::fnv1a(versions.flat_map(|it| it.bytes().chain(*b" ")));
         Self {
             client: self
                 .client

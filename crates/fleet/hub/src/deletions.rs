@@ -33,7 +33,7 @@ pub async fn report_deletion(client: Client, env: Env, user: String, resource: A
         tracing::info!(kind, namespace = meta::namespace(&object), name, user, "deleted");
         // A cluster's namespace is deleted with it.
         let namespace =
-            Some(meta::namespace(&object)).filter(|_| resource.namespaced && resource != MANAGED_CLUSTERS);
+            (resource.namespaced && resource != MANAGED_CLUSTERS).then_some(meta::namespace(&object));
         let now = conditions::time(env.now());
         let event = json!({
             "apiVersion": "v1", "kind": "Event", "metadata": {"name": format!("deleted.{}", meta::uid(&object))},

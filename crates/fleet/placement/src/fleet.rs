@@ -86,7 +86,7 @@ pub(crate) fn by_text(left: &ClusterKey, right: &ClusterKey) -> Ordering {
 
 pub(crate) fn text(key: &ClusterKey) -> impl Iterator<Item = u8> {
     let ClusterKey { namespace, name } = key;
-    namespace.bytes().chain([b'/']).chain(name.bytes())
+    namespace.bytes().chain(*b"/").chain(name.bytes())
 }
 
 impl Fleet {

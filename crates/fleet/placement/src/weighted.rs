@@ -98,5 +98,5 @@ pub(crate) fn weight(subscription: &Subscription, cluster: &Cluster) -> u64 {
 /// Orders the clusters differently for each application, so that remainders do not pile up in one cluster. An application
 /// goes by the name of a workload, which outlives its Subscription.
 fn tie_breaker(application: &str, cluster: &ClusterKey) -> u64 {
-    SplitMix::new(fnv1a(application.bytes().chain([b'/']).chain(text(cluster)))).next()
+    SplitMix::new(fnv1a(application.bytes().chain(*b"/").chain(text(cluster)))).next()
 }

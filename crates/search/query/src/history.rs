@@ -130,7 +130,7 @@ pub fn remove_volatile_fields(object: &mut Value, with_status: bool) {
     for condition in conditions.into_iter().flatten() {
         remove(Some(condition), &["lastHeartbeatTime", "lastProbeTime"]);
     }
-    remove(Some(object).filter(|_| !with_status), &["status"]);
+    remove((!with_status).then_some(object), &["status"]);
 }
 
 #[cfg(test)]

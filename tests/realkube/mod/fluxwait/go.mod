@@ -1,6 +1,6 @@
 module fluxwait
 
-go 1.26.8
+go 1.27
 
 require (
 	github.com/fluxcd/cli-utils v1.2.2

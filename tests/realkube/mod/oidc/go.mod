@@ -1,6 +1,6 @@
 module oidc
 
-go 1.26.8
+go 1.27
 
 require github.com/oauth2-proxy/mockoidc v0.0.0-20261103160011-e06ed0b7cb7f
 

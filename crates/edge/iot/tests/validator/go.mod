@@ -1,6 +1,6 @@
 module validator
 
-go 1.25.0
+go 1.27
 
 require (
 	github.com/edgexfoundry/go-mod-core-contracts/v3 v3.1.0

@@ -22,7 +22,7 @@ use rtnetlink::packet_route::route::{
 };
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange};
 use rtnetlink::packet_route::{AddressFamily, IpProtocol};
-use rtnetlink::{Handle, IpVersion, LinkUnspec, LinkVxlan, RouteMessageBuilder};
+use rtnetlink::{Handle, LinkUnspec, LinkVxlan, NeighbourMessageBuilder, RouteMessageBuilder};
 use rustix::io::Errno;
 
 use crate::Error;
@@ -55,15 +55,14 @@ impl Netlink {
         let failure = tokio::select! {
             biased;
             result = operation(Self { handle }) => return result,
-            () = connection => io::ErrorKind::ConnectionAborted,
+            _ = connection => io::ErrorKind::ConnectionAborted,
             () = tokio::time::sleep(SESSION_TIMEOUT) => io::ErrorKind::TimedOut,
         };
         Err(Error::context("use netlink")(failure.into()))
     }
 
     pub(super) async fn read_host(&self, node_ip: Ipv4Addr) -> Result<Host, Error> {
-        let mut request = self.handle.address().get();
-        request.message_mut().header.family = AddressFamily::Inet;
+        let request = self.handle.address().dump().match_family(AddressFamily::Inet);
         let (mut addresses, mut lan) = (Vec::new(), None);
         for message in dump(request.execute(), |_| true)
             .await
@@ -84,7 +83,7 @@ impl Netlink {
         let mut mtus = [ETHERNET_MTU; 2];
         for (mtu, index) in mtus.iter_mut().zip([lan.or(uplink), uplink.or(lan)]) {
             let Some(index) = index else { continue };
-            let links = dump(self.handle.link().get().match_index(index).execute(), |_| true).await;
+            let links = dump(self.handle.link().dump().match_ifindex(index).execute(), |_| true).await;
             *mtu = links
                 .map_err(netlink_error("read the node's link"))?
                 .first()
@@ -101,12 +100,7 @@ impl Netlink {
     }
 
     async fn link(&self, name: &str) -> Result<Option<LinkMessage>, Error> {
-        match dump(
-            self.handle.link().get().match_name(name.to_owned()).execute(),
-            |_| true,
-        )
-        .await
-        {
+        match dump(self.handle.link().dump().match_name(name).execute(), |_| true).await {
             Ok(mut links) => Ok(links.pop()),
             Err(error) if errno(&error) == Some(Errno::NODEV) => Ok(None),
             Err(error) => Err(netlink_error(format!("read the link {name}"))(error)),
@@ -118,7 +112,7 @@ impl Netlink {
             return Ok(());
         };
         tracing::info!(name, "deleting a link");
-        let deleted = self.handle.link().del(link.header.index).execute().await;
+        let deleted = self.handle.link().del_ifindex(link.header.index).execute().await;
         deleted.map_err(netlink_error(format!("delete the link {name}")))
     }
 
@@ -128,7 +122,7 @@ impl Netlink {
         let link = self.link(name).await?;
         let link = link.ok_or_else(|| Error::context(&action)(Errno::NODEV.into()))?;
         if link_mtu(&link) != Some(mtu) || !link.header.flags.contains(LinkFlags::Up) {
-            let change = LinkUnspec::new_with_index(link.header.index)
+            let change = LinkUnspec::new_with_ifindex(link.header.index)
                 .mtu(mtu)
                 .up()
                 .build();
@@ -182,8 +176,8 @@ impl Netlink {
         family: AddressFamily,
         desired: &BTreeMap<Ipv4Addr, [u8; 6]>,
     ) -> Result<(), rtnetlink::Error> {
-        let neighbors = self.handle.neighbours();
-        let request = neighbors.get().set_address_family(family).execute();
+        let neighbors = self.handle.neighbour();
+        let request = neighbors.dump().match_family(family).execute();
         let mut missing = desired.clone();
         for message in dump(request, |it| it.header.ifindex == index).await? {
             match parse_neighbor(&message) {
@@ -194,24 +188,18 @@ impl Netlink {
             }
         }
         for (ip, mac) in missing {
-            let request = if family == AddressFamily::Bridge {
-                neighbors
-                    .add_bridge(index, &mac)
-                    .destination(ip.into())
-                    .flags(NeighbourFlags::Own)
-            } else {
-                neighbors.add(index, ip.into()).link_layer_address(&mac)
-            };
-            request.replace().execute().await?;
+            let entry = NeighbourMessageBuilder::new().ifindex(index).family(family);
+            let mut entry = entry.destination(ip.into()).link_layer_address(&mac);
+            if family == AddressFamily::Bridge {
+                entry = entry.flags(NeighbourFlags::Own);
+            }
+            neighbors.replace(entry.build()).execute().await?;
         }
         Ok(())
     }
 
     async fn list_routes(&self, keep: fn(&RouteMessage) -> bool) -> Result<Vec<RouteMessage>, Error> {
-        let request = self
-            .handle
-            .route()
-            .get(RouteMessageBuilder::<Ipv4Addr>::new().build());
+        let request = self.handle.route().dump().match_family(AddressFamily::Inet);
         dump(request.execute(), keep)
             .await
             .map_err(netlink_error("list routes"))
@@ -249,8 +237,7 @@ impl Netlink {
             let request = self
                 .handle
                 .route()
-                .add(route_message(table, subnet, &route, link))
-                .replace();
+                .replace(route_message(table, subnet, &route, link));
             outcome = outcome.and(
                 request
                     .execute()
@@ -282,9 +269,16 @@ impl Netlink {
         let is_in_tables = |rule: &RuleMessage| {
             attribute!(rule.attributes, RuleAttribute::Table(it) => it).is_some_and(|it| tables.contains(it))
         };
-        dump(self.handle.rule().get(IpVersion::V4).execute(), is_in_tables)
-            .await
-            .map_err(netlink_error("list rules"))
+        dump(
+            self.handle
+                .rule()
+                .dump()
+                .match_family(AddressFamily::Inet)
+                .execute(),
+            is_in_tables,
+        )
+        .await
+        .map_err(netlink_error("list rules"))
     }
 
     async fn delete_rule(&self, rule: RuleMessage) -> Result<(), Error> {
@@ -315,8 +309,7 @@ impl Netlink {
             }
         }
         for rule in missing {
-            let mut request = self.handle.rule().add();
-            *request.message_mut() = rule;
+            let request = self.handle.rule().add(rule);
             request.execute().await.map_err(netlink_error("add a rule"))?;
         }
         Ok(())
@@ -425,16 +418,13 @@ fn rule_message(rule: Rule) -> RuleMessage {
         Rule::Remote => {}
         Rule::Members => message
             .attributes
-            .push(RuleAttribute::Iifname(TUNNEL_LINK.into())),
+            .push(RuleAttribute::IifName(TUNNEL_LINK.into())),
         Rule::RemoteExceptPort(port) => {
             message.header.flags = RuleFlags::Invert;
             message.attributes.extend([
-                RuleAttribute::Iifname("lo".into()),
+                RuleAttribute::IifName("lo".into()),
                 RuleAttribute::IpProtocol(IpProtocol::Udp),
-                RuleAttribute::SourcePortRange(RulePortRange {
-                    start: port,
-                    end: port,
-                }),
+                RuleAttribute::SourcePortRange(RulePortRange::new(port, port)),
             ]);
         }
     }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use raven_plan::network::NFT_TABLE;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST};
-use rtnetlink::sys::{Socket, protocols::NETLINK_NETFILTER};
+use rtnetlink::sys::Socket;
 
 use crate::Error;
 
@@ -84,7 +84,7 @@ fn delete_table() -> io::Result<()> {
         message(DELETE_TABLE, NLM_F_REQUEST | NLM_F_ACK, &name),
         message(BATCH_END, NLM_F_REQUEST, &[]),
     ];
-    let socket = Socket::new(NETLINK_NETFILTER)?;
+    let socket = Socket::new(nix::libc::NETLINK_NETFILTER)?;
     socket.send(&batch.concat(), 0)?;
     let (reply, _) = socket.recv_from_full()?;
     let code = reply

@@ -181,8 +181,8 @@ fn trim(value: &str, pattern: &str, operator: &str) -> String {
 fn matching_prefixes(value: &[char], mut pattern: &str) -> Option<Vec<usize>> {
     let (mut ends, rest) = (vec![0], &mut pattern);
     let character = |rest: &mut &str, reserved: &[char]| {
-        let mut characters = Some(rest.strip_prefix('\\').unwrap_or(rest))
-            .filter(|_| !rest.starts_with(reserved))?
+        let mut characters = (!rest.starts_with(reserved))
+            .then_some(rest.strip_prefix('\\').unwrap_or(rest))?
             .chars();
         characters.next().inspect(|_| *rest = characters.as_str())
     };

@@ -323,7 +323,7 @@ impl Edit {
         live: Option<&Value>,
     ) -> Result<Option<Value>, Error> {
         let written = apply_client_side(hub, desired, live, DryRunMode::Server).await?;
-        Ok(Some(written.object).filter(|_| written.action != "unchanged"))
+        Ok((written.action != "unchanged").then_some(written.object))
     }
 
     /// Returns the object as a deletion would leave it: terminating if it has finalizers, otherwise `None`.

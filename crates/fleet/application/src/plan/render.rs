@@ -4,6 +4,7 @@ use fleet_api::annotations::{KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use fleet_api::base_state::BaseState;
 use fleet_api::feed::Feed;
 use fleet_client::Hub;
+use fleet_client::definitions::Access;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -28,7 +29,7 @@ pub struct Rendered {
 /// Returns an [`Error`] if the Subscription or the cluster does not exist, or a Description cannot be read.
 pub async fn render(hub: &Hub, name: &str, cluster: &str) -> Result<Rendered, Error> {
     let (subscription, member) = (
-        fleet_client::subscriptions::get(hub, name).await?,
+        fleet_client::subscriptions::get(hub, name, Access::Read).await?,
         fleet_client::clusters::find(hub, cluster).await?,
     );
     let mut live = read_live_state(hub, &subscription).await?;

@@ -233,7 +233,7 @@ impl Deployer {
             description: self.descriptions.get_key(case.key),
             predecessor: Some(&self.predecessor),
             // A shared release names only one of its Descriptions as the owner.
-            owner: Some(case.key).filter(|_| case.remover.is_none()),
+            owner: case.remover.is_none().then_some(case.key),
             confirmed: self.confirm(case).boxed().shared(),
             retainer: Some(Retainer {
                 description: case.key,

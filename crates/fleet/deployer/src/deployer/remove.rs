@@ -202,7 +202,7 @@ impl Deployer {
         if self.orphans.get(key).is_empty() || matches!(mode, Mode::Observe | Mode::Prune) {
             return Ok(Outcome::Done);
         }
-        let desired = Some(plan::desired_ids(description)).filter(|_| !meta::is_deleting(description));
+        let desired = (!meta::is_deleting(description)).then_some(plan::desired_ids(description));
         // The Description may drop a release after its HelmRelease is gone, or before that has claimed it.
         for id in self
             .orphans

@@ -73,7 +73,7 @@ impl App {
                 Vec::new(),
                 self.overrides.clone(),
             ),
-            version: Some(version.unwrap()).filter(|_| self.is_deliverable),
+            version: self.is_deliverable.then_some(version.unwrap()),
         }
     }
 

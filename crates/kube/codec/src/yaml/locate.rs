@@ -12,8 +12,8 @@ pub fn locate(text: &str, document: usize, path: &str) -> Option<(usize, usize)>
     let mut events = std::iter::from_fn(|| parser.next_event()?.ok());
     let mut location = None;
     for _ in 0..=document {
-        let root =
-            events.find(|event| matches!(event.0, Event::MappingStart(..) | Event::SequenceStart(..)))?;
+        let root = events
+            .find(|event| matches!(event.0, Event::MappingStart { .. } | Event::SequenceStart { .. }))?;
         location = locate_in_node(&mut events, root, Some(path));
     }
     location.map(|span| (span.start.line(), span.start.col() + 1))
@@ -27,14 +27,16 @@ fn locate_in_node<'a>(
     path: Option<&str>,
 ) -> Option<Span> {
     let mut location = path.map(|_| span);
-    if !matches!(start, Event::MappingStart(..) | Event::SequenceStart(..)) {
+    if !matches!(start, Event::MappingStart { .. } | Event::SequenceStart { .. }) {
         return location;
     }
     for index in 0_usize.. {
         let next = events.next()?;
         let (segment, value) = match (&start, &next.0) {
-            (_, Event::MappingEnd | Event::SequenceEnd) => break,
-            (Event::MappingStart(..), Event::Scalar(key, ..)) => (format!(".{key}"), events.next()?),
+            (_, Event::MappingEnd { .. } | Event::SequenceEnd { .. }) => break,
+            (Event::MappingStart { .. }, Event::Scalar { value: key, .. }) => {
+                (format!(".{key}"), events.next()?)
+            }
             _ => (format!("[{index}]"), next),
         };
         let rest = path.and_then(|path| path.strip_prefix(&segment));

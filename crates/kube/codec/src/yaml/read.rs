@@ -37,12 +37,12 @@ pub(super) fn read_documents(
         let Some((event, span)) = reader.next()? else {
             break;
         };
-        if matches!(event, Event::StreamEnd) {
+        if matches!(event, Event::StreamEnd { .. }) {
             break;
         }
         if !matches!(
             event,
-            Event::StreamStart | Event::DocumentEnd | Event::DocumentStart(..)
+            Event::StreamStart { .. } | Event::DocumentEnd { .. } | Event::DocumentStart { .. }
         ) {
             documents.push(reader.read_node(event, span)?.0);
             reader.anchors.clear();
@@ -109,7 +109,14 @@ impl<'a> Reader<'a> {
 
     fn read_node(&mut self, event: Event<'a>, span: Span) -> Result<(Value, Size), Error> {
         self.nodes = self.nodes.saturating_add(1);
-        let (value, size, anchor) = if let Event::Scalar(text, style, anchor, tag) = event {
+        let (value, size, anchor) = if let Event::Scalar {
+            value: text,
+            style,
+            anchor_id: anchor,
+            tag,
+            ..
+        } = event
+        {
             let value =
                 scalar_value(&text, style, tag.as_deref()).map_err(|message| error_at(span, message))?;
             let size = Size {
@@ -117,13 +124,19 @@ impl<'a> Reader<'a> {
                 bytes: text.len(),
             };
             (value, size, anchor)
-        } else if let Event::SequenceStart(_, anchor, _) = event {
+        } else if let Event::SequenceStart {
+            anchor_id: anchor, ..
+        } = event
+        {
             let (value, size) = self.read_sequence()?;
             (value, size, anchor)
-        } else if let Event::MappingStart(_, anchor, _) = event {
+        } else if let Event::MappingStart {
+            anchor_id: anchor, ..
+        } = event
+        {
             let (value, size) = self.read_mapping()?;
             (value, size, anchor)
-        } else if let Event::Alias(id) = event {
+        } else if let Event::Alias { anchor_id: id, .. } = event {
             return self.read_alias(id, span);
         } else {
             return Err(error_at(span, "a node was expected".to_owned()));
@@ -153,7 +166,7 @@ impl<'a> Reader<'a> {
         let mut total = Size { nodes: 1, bytes: 0 };
         loop {
             let (event, span) = self.expect_event()?;
-            if matches!(event, Event::SequenceEnd) {
+            if matches!(event, Event::SequenceEnd { .. }) {
                 return Ok((Value::Array(items), total));
             }
             let (value, size) = self.read_node(event, span)?;
@@ -169,7 +182,7 @@ impl<'a> Reader<'a> {
         let mut total = Size { nodes: 1, bytes: 0 };
         loop {
             let (event, span) = self.expect_event()?;
-            if matches!(event, Event::MappingEnd) {
+            if matches!(event, Event::MappingEnd { .. }) {
                 return Ok((Value::Object(entries), total));
             }
             let key = self.read_key(event, span)?;
@@ -198,9 +211,15 @@ impl<'a> Reader<'a> {
 
     fn read_key(&mut self, event: Event<'a>, span: Span) -> Result<KeyNode, Error> {
         let mut float_key_text = None;
-        if let Event::Scalar(text, style, _, tag) = &event {
+        if let Event::Scalar {
+            value: text,
+            style,
+            tag,
+            ..
+        } = &event
+        {
             let may_merge = tag.as_deref().is_none_or(|tag| core_tag(tag) == Some("merge"));
-            if text == "<<" && *style == ScalarStyle::Plain && may_merge {
+            if text == "<<" && matches!(style, ScalarStyle::Plain { .. }) && may_merge {
                 return Ok(KeyNode::Merge);
             }
             // Float keys have their own formatting, so handle them before the conversion to a JSON number.
@@ -226,7 +245,7 @@ impl<'a> Reader<'a> {
 }
 
 fn float_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Option<String> {
-    if style != ScalarStyle::Plain || tag.is_some() {
+    if !matches!(style, ScalarStyle::Plain { .. }) || tag.is_some() {
         return None;
     }
     if let Scalar::Float(value) = scalar::resolve(text) {
@@ -299,7 +318,7 @@ fn core_tag(tag: &Tag) -> Option<&str> {
 fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
     let string = || Ok(Value::String(text.to_owned()));
     let Some(tag) = tag else {
-        return if style == ScalarStyle::Plain {
+        return if matches!(style, ScalarStyle::Plain { .. }) {
             scalar_to_json(scalar::resolve(text), text)
         } else {
             string()

@@ -130,7 +130,7 @@ impl<K: Ord, V: Clone> Index<K, V> {
         let item = IndexedValue::Derived((self.derive)(&object));
         for key in (self.keys)(&object) {
             let stored = match state.objects.get_mut(&key) {
-                Some(Bucket::One(only, stored)) => Some(stored).filter(|_| **only == *object_key),
+                Some(Bucket::One(only, stored)) => (**only == *object_key).then_some(stored),
                 Some(Bucket::Many(all)) => all.get_mut(object_key),
                 None => None,
             };

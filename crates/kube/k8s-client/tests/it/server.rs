@@ -49,7 +49,11 @@ impl Identity {
 
     pub(crate) fn acceptor(&self, alpn: &[&str]) -> TlsAcceptor {
         let key = PrivateKeyDer::try_from(self.key.serialize_der()).unwrap();
-        let builder = ServerConfig::builder().with_client_cert_verifier(Arc::new(AcceptAnyCertificate));
+        let builder =
+            ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_client_cert_verifier(Arc::new(AcceptAnyCertificate));
         let mut config = builder
             .with_single_cert(vec![self.certificate.clone()], key)
             .unwrap();

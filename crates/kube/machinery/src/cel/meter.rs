@@ -67,7 +67,7 @@ pub(super) struct CachedPattern {
 impl CachedPattern {
     /// Reserves capacity for a pattern. Returns `None` if it does not fit.
     pub(super) fn try_reserve(capacity: &'static AtomicUsize, pattern: Arc<Pattern>) -> Option<Self> {
-        let reserved = capacity.fetch_update(Relaxed, Relaxed, |remaining| {
+        let reserved = capacity.try_update(Relaxed, Relaxed, |remaining| {
             remaining.checked_sub(pattern.bytes())
         });
         reserved.ok().map(|_| Self { pattern, capacity })

@@ -1,6 +1,6 @@
 module tombolo.invalid/tunnel-interop
 
-go 1.23
+go 1.27
 
 require github.com/rancher/remotedialer v0.3.0
 

@@ -221,7 +221,7 @@ async fn poll(
     health: watch::Sender<Result<(), Error>>,
     env: clock::Env,
 ) {
-    for round in 1_u64.. {
+    for round in 1_u64..=u64::MAX {
         tokio::time::sleep(POLL_INTERVAL).await;
         let before = *sequence.borrow();
         match with_client(&background_pool, SERVER_TIMEOUT, dispatch!(poll_state())).await {

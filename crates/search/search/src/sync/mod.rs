@@ -376,7 +376,7 @@ impl Manager {
 
     async fn run_maintenance(&self) {
         self.clusters.ready().await;
-        for round in 0_u64.. {
+        for round in 0_u64..=u64::MAX {
             let mut result = self
                 .shared
                 .catalog

@@ -21,7 +21,7 @@ const MAX_KINDS: usize = 100;
 /// Reads the discovery of one cluster of each newer minor version, and calls `publish` with all new kinds. Never returns.
 pub(crate) async fn watch(members: &Arc<Members>, publish: impl Fn(Vec<Mirror>)) {
     let (mut known, mut delay) = (BTreeMap::<u32, Vec<Mirror>>::new(), MIN_RETRY_DELAY);
-    for attempt in 0_usize.. {
+    for attempt in 0_usize..=usize::MAX {
         members
             .clusters
             .await_newer(&Vec::from_iter(known.keys().copied()))

@@ -251,7 +251,7 @@ async fn dry_run(
 
 /// Returns what the cluster would store. A create decides, because unlike an update it does not depend on what runs now.
 async fn create(client: &Client, resource: &ApiResource, object: &Value) -> Result<Value, k8s_client::Error> {
-    let namespace = Some(meta::namespace(object)).filter(|_| resource.namespaced);
+    let namespace = resource.namespaced.then_some(meta::namespace(object));
     let patch = Patch::Apply {
         manager: fleet_api::names::HUB.to_owned(),
         force: true,

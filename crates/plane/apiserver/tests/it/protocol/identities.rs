@@ -87,7 +87,7 @@ fn expected_error(verb: &str, is_custom: bool, namespaced: bool, defect: &str) -
     match (verb, defect) {
         (_, "other name") => Some(WRONG_NAME),
         (_, "no namespace" | "empty namespace") => None,
-        (_, "other namespace") => Some(WRONG_NAMESPACE).filter(|_| namespaced),
+        (_, "other namespace") => namespaced.then_some(WRONG_NAMESPACE),
         (_, "metadata as a list") => Some("metadata must be an object"),
         ("apply", _) if is_untyped || defect.starts_with("other") => Some(INVALID_TYPE),
         ("apply", "empty name" | "null name") => Some(MISSING_NAME),
