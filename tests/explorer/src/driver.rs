@@ -572,7 +572,7 @@ fn condition<'a>(object: &'a Value, name: &str) -> &'a Value {
 fn is_unreadable(source: &Value) -> bool {
     matches!(
         text(&condition(source, "Synced")["reason"]),
-        "RenderFailed" | "Held"
+        "RenderFailed" | "Held" | "Excluded"
     )
 }
 

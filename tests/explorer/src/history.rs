@@ -37,6 +37,8 @@ pub(crate) enum Defect {
     Syntax(App),
     /// The kind of a root's definition is misspelt.
     Typo(App),
+    /// The root excludes an application, one of whose files does not parse. It is included again before the next commit.
+    Excluded(App),
     /// The commit has this failing Job, failing hook or invalid object.
     Item(Item),
     /// The commit edits an immutable field, which replaces the object or is refused.
@@ -145,7 +147,7 @@ impl State {
             }
             Edit::Fix => {
                 let items = match self.defect.as_ref()? {
-                    Defect::Syntax(_) | Defect::Typo(_) => self.items.clone(),
+                    Defect::Syntax(_) | Defect::Typo(_) | Defect::Excluded(_) => self.items.clone(),
                     Defect::Item(item) => {
                         self.changed(&Change::Remove(vec![(item.key.clone(), item.place)]), settings)?
                     }
@@ -163,6 +165,8 @@ impl State {
             }
             Edit::Delete(app) => {
                 require(self.defect.is_none() || self.defective_app() == Some(*app))?;
+                // Its objects would stay.
+                require(self.defect != Some(Defect::Excluded(*app)))?;
                 require(next.apps.remove(app))?;
                 next.deleted_apps.insert(*app);
                 next.items.retain(|it| it.place.app != *app);
@@ -216,7 +220,7 @@ impl State {
 
     pub(crate) fn defective_app(&self) -> Option<App> {
         match self.defect.as_ref()? {
-            Defect::Syntax(app) | Defect::Typo(app) => Some(*app),
+            Defect::Syntax(app) | Defect::Typo(app) | Defect::Excluded(app) => Some(*app),
             Defect::Item(item) => Some(item.place.app),
             Defect::Immutable(_) => self.changed_app(),
         }
@@ -324,7 +328,7 @@ impl State {
         let mut items = change.map_or(Some(self.items.clone()), |it| self.changed(it, settings))?;
         let app = match defect {
             Defect::Syntax(app) => *app,
-            Defect::Typo(app) => settings.has_root().then_some(*app)?,
+            Defect::Typo(app) | Defect::Excluded(app) => settings.has_root().then_some(*app)?,
             Defect::Item(item) => {
                 if item.place.chart.is_some() {
                     // Only a failed Job fails a Rollout before its deadline, and only data waits for a failed chart.

@@ -250,7 +250,9 @@ impl Planner<'_> {
             items.iter().filter(|it| !has(others, &it.key)).cloned().collect()
         };
         match edit {
-            Edit::Break(_, Defect::Syntax(_) | Defect::Typo(_)) => intent.wanted.clone_from(before),
+            Edit::Break(_, Defect::Syntax(_) | Defect::Typo(_) | Defect::Excluded(_)) => {
+                intent.wanted.clone_from(before)
+            }
             Edit::Break(_, Defect::Immutable(key)) => {
                 (intent.cause, intent.replaced) = (Cause::Replacement, Some(key.clone()))
             }
@@ -370,6 +372,7 @@ fn title(edit: &Edit) -> String {
             match defect {
                 Defect::Syntax(app) => format!("{change}break a file of {}", Place::manifests(*app)),
                 Defect::Typo(app) => format!("{change}misspell the kind of {}", Place::manifests(*app)),
+                Defect::Excluded(app) => format!("{change}exclude and break {}", Place::manifests(*app)),
                 Defect::Item(item) => format!("{change}add the failing {} to {}", item.key, item.place),
                 Defect::Immutable(key) => format!("{change}edit an immutable field of {key}"),
             }

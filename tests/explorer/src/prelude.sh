@@ -25,7 +25,7 @@ synced() { is source "$1" '.status.revision.id == $commit'; }
 ready() { synced "$1" && is source "$1" "$ready" && restored "$1"; }
 restored() { is subscription "$1" "$ready"' and (.status.observedRevision | tostring) == .metadata.annotations["apps.tombolo.io/current-revision"]'; }
 root_ready() { synced "$1" && is source "$1" "$ready"; }
-unreadable='any(.status.conditions[]?; .reason == "RenderFailed" or .reason == "Held")'
+unreadable='any(.status.conditions[]?; .reason == "RenderFailed" or .reason == "Held" or .reason == "Excluded")'
 render_failed() { is source "$1" "$unreadable"; }
 held() { hub get sources -o json | jq -e "any(.items[]; $unreadable)"; }
 runs() { member "$1" get --raw "$2" | jq -e "(.spec.template.metadata.annotations[\"example.com/version\"] // \"0\") == \"$3\""; }

@@ -133,7 +133,7 @@ impl Renderer {
         for (path, object) in self.root_files(state) {
             add(path, object);
         }
-        if let Some(Defect::Syntax(app)) = state.defect {
+        if let Some(Defect::Syntax(app) | Defect::Excluded(app)) = state.defect {
             let file = files.entry(format!("{top}/{}/objects.yaml", Place::manifests(app)));
             file.or_default().push_str("---\nkind: [\n");
         }

@@ -16,8 +16,8 @@ use anyhow::{Context as _, bail, ensure};
 
 use crate::figures::Figures;
 
-const PARTS: [&str; 6] = ["cost", "objects", "peer", "scale", "root", "directories"];
-const USAGE: &str = "usage: fleet monorepo [cost] [objects] [peer] [scale] [root] [directories] [--sources=N,…] [--objects=N,…] [--clusters=N]";
+const PARTS: [&str; 7] = ["cost", "objects", "peer", "scale", "root", "directories", "plan"];
+const USAGE: &str = "usage: fleet monorepo [cost] [objects] [peer] [scale] [root] [directories] [plan] [--sources=N,…] [--objects=N,…] [--clusters=N]";
 
 /// Runs the named parts, or all. A run without arguments, with Flux, writes its section of the performance page.
 pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
@@ -48,6 +48,7 @@ pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
             "objects" => (&objects[..], "objects"),
             "peer" => (sources.as_deref().unwrap_or(&[200]), "applications, Tombolo"),
             "root" | "directories" => (sources.as_deref().unwrap_or(&[200]), "Kustomizations"),
+            "plan" => (sources.as_deref().unwrap_or(&[300]), "Kustomizations"),
             _ => (sources.as_deref().unwrap_or(&[10_000]), "Sources"),
         };
         let mut columns = Vec::new();
@@ -59,6 +60,7 @@ pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
                 "peer" => peer::tombolo(size, realkube, folder).await,
                 "root" => root::variants(size, clusters.unwrap_or(500), realkube, folder).await,
                 "directories" => root::directories(size, clusters.unwrap_or(500), realkube, folder).await,
+                "plan" => root::plan(size, realkube, folder).await,
                 _ => scale::run(size, clusters.unwrap_or(100), realkube, folder).await,
             };
             let logs = || format!("the logs are in {}", folder.display());

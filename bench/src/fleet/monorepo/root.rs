@@ -1,4 +1,4 @@
-//! A root of Flux with many Kustomizations and clusters: its first sync, and how soon a commit reaches the first wave.
+//! A root of Flux with many Kustomizations and clusters: its first sync, how soon a commit reaches the first wave, and what a plan costs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -173,5 +173,49 @@ pub(super) async fn directories(
     );
     sync(&fleet, count, folder, &mut figures).await?;
     figures.add("the hub's peak memory, MB", peak_mb(&fleet.hub.process)?);
+    Ok(figures)
+}
+
+/// Plans an edit of one line, and then the same in a copy without Git, of which everything is built.
+pub(super) async fn plan(count: usize, realkube: &Path, folder: &Path) -> anyhow::Result<Figures> {
+    let (fleet, mut figures) = (
+        start(count, VARIANTS, 1, realkube, folder).await?,
+        Figures::default(),
+    );
+    fleet
+        .syncs
+        .await_ready([0], &sync(&fleet, count, folder, &mut Figures::default()).await?)
+        .await?;
+    fleet
+        .repository
+        .write_config_map(count - 1, &name(count - 1), 2)?;
+    shell(folder, "cp -r work copy; rm -rf copy/.git")?;
+    for (directory, title) in [
+        ("work", "a plan of one edited line"),
+        ("copy", "the same without a .git"),
+    ] {
+        let (builds, program) = (count_lines(folder, "builds")?, crate::servers::tombolo()?);
+        let plan = format!(
+            "{program:?} plan -f {directory} --subscription {} --kubeconfig hub/kubeconfig",
+            name(0)
+        );
+        let timed = format!("TIMEFORMAT=\"%U %S\"; time {plan} >plan 2>&1");
+        shell(
+            folder,
+            &format!(
+                "! PATH=$PWD/bin:$PATH bash -c '{timed}' 2>time; grep -qx '{count} application(s) unchanged' plan"
+            ),
+        )?;
+        let times = std::fs::read_to_string(folder.join("time"))?;
+        let seconds = times
+            .split_whitespace()
+            .map(str::parse::<f64>)
+            .sum::<Result<f64, _>>()?;
+        figures.add(
+            format!("{title}: processor time with its child processes, s"),
+            seconds,
+        );
+        figures.add("… kustomize processes", count_lines(folder, "builds")? - builds);
+    }
     Ok(figures)
 }

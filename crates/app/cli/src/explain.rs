@@ -5,6 +5,7 @@ use std::io::Write;
 
 use application::explain::{ExplainError, Explanation, RolloutState, format_counts, replicas, strategy};
 use fleet_api::revisions::Name;
+use fleet_client::definitions::Access;
 use fleet_client::sanitize;
 use jiff::Timestamp;
 use placement::explain::ClusterExplanation;
@@ -28,7 +29,7 @@ pub async fn explain(
     format: &Format,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let object = fleet_client::subscriptions::get(hub, name).await?;
+    let object = fleet_client::subscriptions::get(hub, name, Access::Read).await?;
     let Explanation {
         subscription,
         rows,

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_client::definitions::Access;
 use fleet_client::{Hub, Lister as _, sanitize};
 use fleet_status::logs::{self, Event, Options, Target};
 
@@ -39,7 +40,7 @@ pub async fn logs(hub: &Hub, options: LogsOptions, out: &mut (dyn Write + Send))
         previous,
         follow,
     } = options;
-    let subscription = fleet_client::subscriptions::get(hub, &name).await?;
+    let subscription = fleet_client::subscriptions::get(hub, &name, Access::Read).await?;
     let clusters = match &cluster {
         Some(name) => vec![Arc::new(fleet_client::clusters::find(hub, name).await?)],
         None => hub

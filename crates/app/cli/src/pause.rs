@@ -6,6 +6,7 @@ use std::time::Duration;
 use application::pause::Scope;
 use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::pause::Pause;
+use fleet_client::definitions::Access;
 use fleet_client::{Hub, sanitize};
 use jiff::Timestamp;
 use k8s_client::ListOptions;
@@ -32,7 +33,7 @@ impl PauseOptions {
         Ok(Scope {
             clusters: crate::clusters::select(hub, &self.names, self.selector.as_deref()).await?,
             subscription: match &self.subscription {
-                Some(name) => Some(fleet_client::subscriptions::get(hub, name).await?),
+                Some(name) => Some(fleet_client::subscriptions::get(hub, name, Access::Write).await?),
                 None => None,
             },
         })

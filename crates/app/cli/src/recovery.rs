@@ -10,6 +10,7 @@ use fleet_api::clusters::is_ready;
 use fleet_api::labels::{CLUSTER_ID, CLUSTER_NAME, CREATED_BY};
 use fleet_api::names::SYSTEM_NAMESPACE;
 use fleet_api::recovery::{IDENTITY_SECRET, fingerprint};
+use fleet_client::definitions::Access;
 use fleet_client::{Hub, sanitize};
 use jiff::{SignedDuration, Timestamp};
 use machinery::meta;
@@ -389,7 +390,7 @@ pub async fn release(
     let (recovery, mut names) = (read(hub).await?, Vec::new());
     for name in subscriptions {
         names.push(meta::namespaced_name(
-            &fleet_client::subscriptions::get(hub, name).await?,
+            &fleet_client::subscriptions::get(hub, name, Access::Write).await?,
         ));
     }
     let is_among = |all: &[String], name: &str| all.is_empty() || all.iter().any(|it| it == name);

@@ -9,6 +9,7 @@ use application::rollout::{
 };
 use fleet_api::reasons;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use fleet_client::definitions::Access;
 use fleet_client::sanitize;
 use fleet_client::subscriptions;
 use jiff::Timestamp;
@@ -103,7 +104,11 @@ pub async fn rollout_approve(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let (namespace, bare) = subscriptions::split_name(name.strip_prefix("rollout/").unwrap_or(name))?;
-    let source = subscriptions::of_root(hub, hub.scope.namespace_for(&ROLLOUTS, namespace)?, bare).await;
+    // With `-n`, the namespace in the name may be that of a definition.
+    let source = match hub.scope.namespace_for(&ROLLOUTS, namespace) {
+        Ok(namespace) => subscriptions::of_root(hub, namespace, bare).await,
+        Err(_) => None,
+    };
     match source.filter(|it| fleet_api::sources::Source::view(it).is_root()) {
         Some(_) if version.is_some() => Err(Error::Usage(format!(
             "--version: each application of the root {name} has its own; name one"
@@ -182,7 +187,7 @@ pub async fn rollout_history(
                 meta::namespace(&it),
                 Rollout::view(&it).spec().subscription()
             );
-            subscriptions::get(hub, &name).await?
+            subscriptions::get(hub, &name, Access::Write).await?
         }
     };
     history::print(hub, &subscription, format, now, out).await

@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::Error;
 pub use crate::plan::new_source::{DryRunOptions, DryRunOutput, dry_run};
 pub use application::source::{Application, Operation, await_report, of_subscription};
+use fleet_client::definitions::{self, Access};
 use fleet_client::sanitize;
 use fleet_client::{Hub, SubscriptionName};
 
@@ -32,6 +33,15 @@ pub async fn run(
     wait: Option<Duration>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
+    let mut application = None;
+    if matches!(
+        operation,
+        Operation::Sync { .. } | Operation::Suspend | Operation::Resume
+    ) {
+        let namespace = if name.is_bare { "" } else { &name.namespace };
+        application = definitions::find(hub, namespace, &name.name, Access::Write).await?;
+    }
+    let name = application.as_ref().unwrap_or(name);
     let (force, now) = match operation {
         Operation::Sync { force, now } => {
             crate::roots::sync_root_of(hub, name, now, wait).await?;

@@ -100,7 +100,15 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
             let (hub, helm) = (hub_in(&hub, &namespace).await?, helm_with(credential_helper));
             return Ok(cli::roots::hand_back(&hub, &name, &helm, Env::system().now(), timeout, out).await?);
         }
-        SourceCommand::Set { build, target } => (Operation::Set(build.spec()?), target),
+        SourceCommand::Set {
+            include,
+            build,
+            target,
+        } => {
+            let mut spec = build.spec()?;
+            spec["include"] = include.into();
+            (Operation::Set(spec), target)
+        }
         SourceCommand::Sync { force, target } => (
             Operation::Sync {
                 force,

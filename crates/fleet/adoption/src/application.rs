@@ -1,6 +1,6 @@
 //! The result of a translation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::data::{has_prune_guard, is_skipped_by_flux};
@@ -8,6 +8,7 @@ use fleet_api::feed::HELM_CHART;
 use fleet_api::releases::{Release, chart_name};
 use fleet_api::rollouts::ClusterGate;
 use fleet_api::roots::Terms;
+use fleet_api::sources::Source;
 use machinery::meta;
 use serde_json::Value;
 
@@ -44,10 +45,31 @@ pub struct Application {
     pub defines: Option<Fingerprint>,
     /// The definition that suspends it in this directory's clusters.
     pub suspended_by: Option<String>,
+    /// Whether the root's `spec.exclude` names it or one of its ancestors. Its holds then do not count.
+    pub is_excluded: bool,
+    /// The objects of other applications that it has looked for.
+    pub lookups: Arc<Lookups>,
+    /// Of all that it depends on besides its files. `None` if others depend on its objects, so that it cannot be
+    /// [skipped](crate::Inputs::skipped).
+    pub context: Option<Fingerprint>,
     /// Its health rules.
     pub health_checks: Vec<Value>,
     /// What an update waits for. It names no cluster yet.
     pub gate: ClusterGate,
+}
+
+/// The kinds and names of objects.
+pub type Lookups = BTreeSet<(String, Id)>;
+
+/// Returns whether a root excludes a definition, by its own name or by that of its Source.
+pub fn is_excluded(root: &Value, source: &str, definition: &Value) -> bool {
+    Source::view(root).spec().exclude().iter().any(|it| it == source)
+        || fleet_api::roots::is_excluded(
+            root,
+            meta::kind(definition),
+            meta::namespace(definition),
+            meta::name(definition),
+        )
 }
 
 /// Returns the kind and name under which an object is delivered, and whether a mark of its own keeps it when it is removed.
@@ -79,6 +101,9 @@ impl Application {
             refuses_to_empty: false,
             defines: None,
             suspended_by: None,
+            is_excluded: false,
+            lookups: Arc::default(),
+            context: None,
             health_checks: Vec::new(),
             gate: ClusterGate::default(),
         }

@@ -12,7 +12,7 @@ pub mod parents;
 pub mod request;
 mod scope;
 
-pub use crate::application::{Application, Content, Part, Tree, guard};
+pub use crate::application::{Application, Content, Lookups, Part, Tree, guard, is_excluded};
 pub use crate::finding::{Describe, Finding, Findings, Remedy};
 pub use crate::object::{Fingerprint, Id, Interner, Object};
 pub use crate::request::{Built, Request};

@@ -113,6 +113,8 @@ pub struct Repository {
     pub insecure: bool,
     /// The `sourceRepos` of its AppProject. Any other URL that its files name gets none of the root's credentials.
     pub source_repos: Option<Vec<String>>,
+    /// The name of that project.
+    pub project: String,
 }
 
 /// A file or directory from another artifact.
@@ -163,6 +165,8 @@ pub struct Built {
     pub warnings: Vec<String>,
     /// What it has read from the root's repository.
     pub files: BTreeSet<PathBuf>,
+    /// The files and directories of the root's commit in which an edit may change it, including those that are missing.
+    pub paths: BTreeSet<String>,
     /// What each remote resolved to.
     pub remotes: Vec<String>,
     /// Whether a kustomization names another repository.
@@ -176,6 +180,7 @@ impl Built {
     /// Adds what another build has read, and its warnings.
     pub(crate) fn add_inputs(&mut self, other: &Self) {
         self.files.extend(other.files.iter().cloned());
+        self.paths.extend(other.paths.iter().cloned());
         self.remotes.extend_from_slice(&other.remotes);
         self.warnings.extend_from_slice(&other.warnings);
     }
@@ -190,6 +195,7 @@ impl Built {
                 &self.positions,
                 &self.warnings,
                 files,
+                &self.paths,
                 &self.remotes,
                 self.needs_capabilities,
             )),

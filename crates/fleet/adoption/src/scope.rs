@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::parents::Record;
 use crate::request::Origin;
-use crate::{Built, Describe, Finding, Findings, Fingerprint, Id, Object, Remedy, Request};
+use crate::{Built, Describe, Finding, Findings, Fingerprint, Id, Lookups, Object, Remedy, Request};
 
 /// What a translation gets from outside.
 pub trait Inputs {
@@ -19,6 +19,16 @@ pub trait Inputs {
 
     /// Returns the hub's copy of a Secret or ConfigMap.
     fn copy(&self, kind: &str, id: &Id) -> Option<Object>;
+
+    /// Returns the lookups of an application that is known to be unchanged. It is not built, and has no objects.
+    fn skipped(&self, _application: &str) -> Option<&Lookups> {
+        None
+    }
+
+    /// Returns the URLs of the repositories whose Secrets name an AppProject.
+    fn repositories_of(&self, _project: &str) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Returns what a parent has applied in the directory, or for Argo CD in a cluster.
     fn record(&self, _application: &str, _cluster: Option<&str>) -> Record<'_> {

@@ -232,8 +232,19 @@ impl Resolved {
 /// # Errors
 /// Returns an [`Error`] if neither exists, or the hub cannot be read.
 pub async fn find(hub: &Hub, text: &str) -> Result<Resolved, Error> {
-    let (namespace, name) =
-        fleet_client::subscriptions::split_name(text.strip_prefix("rollout/").unwrap_or(text))?;
+    let text = text.strip_prefix("rollout/").unwrap_or(text);
+    match find_exact(hub, text).await {
+        Err(error) => {
+            let access = fleet_client::definitions::Access::Write;
+            let name = fleet_client::subscriptions::by_definition(hub, text, access).await?;
+            find_exact(hub, &name.ok_or(error)?).await
+        }
+        found => found,
+    }
+}
+
+async fn find_exact(hub: &Hub, text: &str) -> Result<Resolved, Error> {
+    let (namespace, name) = fleet_client::subscriptions::split_name(text)?;
     let namespace = hub.scope.namespace_for(&ROLLOUTS, namespace)?;
     let title = format!("{}/{name}", namespace.unwrap_or_default());
     match hub.client.get(&ROLLOUTS, namespace, name).await {

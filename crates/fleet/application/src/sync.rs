@@ -3,6 +3,7 @@
 use fleet_api::annotations::{SYNC, SYNC_FORCE};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_client::Hub;
+use fleet_client::definitions::Access;
 use jiff::Timestamp;
 use k8s_client::Patch;
 use machinery::meta;
@@ -37,7 +38,7 @@ pub async fn request(
     additions: Additions,
     now: Timestamp,
 ) -> Result<SyncRequest, Error> {
-    let subscription = fleet_client::subscriptions::get(hub, name).await?;
+    let subscription = fleet_client::subscriptions::get(hub, name, Access::Write).await?;
     let (namespace, name) = (meta::namespace(&subscription), meta::name(&subscription));
     let request = match additions {
         Additions::Keep => now.to_string(),

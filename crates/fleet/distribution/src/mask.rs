@@ -51,6 +51,11 @@ pub fn object(object: &mut Value) {
     Masker(&mut |_| MASKED.to_owned()).object(object);
 }
 
+/// Masks what may be secret in Helm values, or in any other settings that users write.
+pub fn values(values: &mut Value) {
+    Masker(&mut |_| MASKED.to_owned()).values(values);
+}
+
 /// Masks two states of an object as `kubectl diff` does: with `***`, or `*** (before)` and `*** (after)` for a change.
 pub fn pair(old: &Value, new: &Value) -> [Value; 2] {
     let [old, new] = numbered(old, new);

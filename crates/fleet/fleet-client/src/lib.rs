@@ -2,6 +2,7 @@
 //! Team's members through the hub's view of their Teams. The entry type is [`Hub`]. It changes nothing and prints nothing.
 
 pub mod clusters;
+pub mod definitions;
 mod error;
 mod hub;
 pub mod informers;

@@ -8,6 +8,7 @@ use fleet_api::sources::{SOURCES, Source};
 use machinery::{meta, names};
 use serde_json::Value;
 
+use crate::definitions::{self, Access};
 use crate::resolve::ObjectRef;
 use crate::{Error, Hub};
 
@@ -65,8 +66,23 @@ impl fmt::Display for SubscriptionName {
     }
 }
 
-/// Gets the Subscription that `NAME`, `NAMESPACE/NAME` or `subscription/NAME` names.
-pub async fn get(hub: &Hub, text: &str) -> Result<Value, Error> {
+/// Gets the Subscription that `NAME`, `NAMESPACE/NAME` or `subscription/NAME` names, or else that of the definition with this name.
+pub async fn get(hub: &Hub, text: &str, access: Access) -> Result<Value, Error> {
+    match get_exact(hub, text).await {
+        Err(error) => get_exact(hub, &by_definition(hub, text, access).await?.ok_or(error)?).await,
+        found => found,
+    }
+}
+
+/// Returns `NAMESPACE/NAME` of the application that Flux or Argo CD knows by a name.
+pub async fn by_definition(hub: &Hub, text: &str, access: Access) -> Result<Option<String>, Error> {
+    let (namespace, name) = split_name(text)?;
+    Ok(definitions::find(hub, namespace, name, access)
+        .await?
+        .map(|it| it.to_string()))
+}
+
+async fn get_exact(hub: &Hub, text: &str) -> Result<Value, Error> {
     let (explicit_namespace, name) = split_name(text)?;
     let namespace = hub.scope.namespace_for(&SUBSCRIPTIONS, explicit_namespace)?;
     let title = format!("Subscription {}/{name}", namespace.unwrap_or_default());

@@ -18,7 +18,7 @@ use crate::build::with_downloads;
 use crate::fetch::github::Tokens;
 use crate::fetch::repository::{Download, Repository};
 use crate::remotes::{Attempt, Remotes};
-use crate::roots::{Applications, Copies, Expander, Live, Records};
+use crate::roots::{Applications, Copies, Expander, Live, Records, Skipped};
 use crate::{Backend, Build, Context, Findings, LocalRepositories, Remote, Settings, Tools, plan, secrets};
 
 /// What the controller would apply.
@@ -70,6 +70,8 @@ pub async fn fetch_newest(
     let helpers = team.is_none().then_some(helm);
     let credentials = secrets::credentials(&hub.client, source, &Tokens::default(), helpers, now).await?;
     let for_remotes = secrets::for_remotes(credentials.clone(), source, helpers).await?;
+    let credentials =
+        secrets::for_repository(&hub.client, source, credentials, &Tokens::default(), now).await?;
     let signers = secrets::signers(&hub.client, source).await?;
     let context = Context {
         helm: helm.clone(),
@@ -157,42 +159,85 @@ impl Fetched {
         let copies = Copies::read(&hub.client, root)
             .await?
             .replaced_by(&self.assumed_copies)?;
-        expand(hub, root, &self.target, repo, &self.context, &copies, parents).await
+        let live = read_live(hub, root).await?;
+        let mut expansions = Expansions::new(root, &live, &self.context, &copies, parents);
+        expansions.next(&self.target, repo, Skipped::new()).await
     }
 }
 
-/// Expands a root until it has all its remotes.
-pub(crate) async fn expand(
-    hub: &Hub,
-    root: &Value,
-    target: &crate::Target,
-    repo: Files,
-    context: &Context,
-    copies: &Copies,
-    parents: ManualParents,
-) -> Result<Applications, Findings> {
+/// Returns what the hub has of a root's applications.
+pub(crate) async fn read_live(hub: &Hub, root: &Value) -> Result<BTreeMap<String, Live>, Findings> {
     let live = application::source::roots::deliveries(hub, root)
         .await
         .map_err(|it| Chain(&it).to_string())?;
-    let live = BTreeMap::from_iter(
-        live.into_iter()
-            .map(|(source, subscription)| (meta::name(&source).to_owned(), Live { source, subscription })),
-    );
-    let (mut expander, mut records) = (Expander::default(), Records::new(&live));
-    records.assumes_sync =
-        parents == ManualParents::Synced && Source::view(root).spec().format() == SourceFormat::Argocd;
-    let expansion = loop {
-        let expansion =
-            Box::pin(expander.expand(root, target, repo.clone(), context, copies, &records)).await;
-        if !context.remotes.attempt.is_pending() {
-            break expansion?;
+    Ok(live
+        .into_iter()
+        .map(|(source, subscription)| (meta::name(&source).to_owned(), Live { source, subscription }))
+        .collect())
+}
+
+/// Expands the same files of a root, and builds nothing twice.
+pub(crate) struct Expansions<'a> {
+    root: &'a Value,
+    live: &'a BTreeMap<String, Live>,
+    context: &'a Context,
+    copies: &'a Copies,
+    records: Records,
+    expander: Expander,
+}
+
+impl<'a> Expansions<'a> {
+    pub(crate) fn new(
+        root: &'a Value,
+        live: &'a BTreeMap<String, Live>,
+        context: &'a Context,
+        copies: &'a Copies,
+        parents: ManualParents,
+    ) -> Self {
+        let mut records = Records::new(live);
+        records.assumes_sync =
+            parents == ManualParents::Synced && Source::view(root).spec().format() == SourceFormat::Argocd;
+        Self {
+            root,
+            live,
+            context,
+            copies,
+            records,
+            expander: Expander::default(),
         }
-        context.remotes.attempt.wait().await;
-    };
-    Ok(Applications::new(
-        root,
-        expansion.into(),
-        &context.clusters,
-        &live,
-    ))
+    }
+
+    /// Returns the applications, once it has all their remotes.
+    pub(crate) async fn next(
+        &mut self,
+        target: &crate::Target,
+        repo: Files,
+        skipped: Skipped,
+    ) -> Result<Applications, Findings> {
+        let Self {
+            root,
+            context,
+            copies,
+            ..
+        } = *self;
+        self.expander.skipped = skipped;
+        let expansion = loop {
+            let expansion =
+                Box::pin(
+                    self.expander
+                        .expand(root, target, repo.clone(), context, copies, &self.records),
+                )
+                .await;
+            if !context.remotes.attempt.is_pending() {
+                break expansion?;
+            }
+            context.remotes.attempt.wait().await;
+        };
+        Ok(Applications::new(
+            root,
+            expansion.into(),
+            &context.clusters,
+            self.live,
+        ))
+    }
 }

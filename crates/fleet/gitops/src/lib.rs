@@ -39,6 +39,7 @@ pub use crate::fetch::commits::Logged;
 pub use crate::fetch::refs::{Refs, Target};
 pub use crate::fetch::signatures::Signers;
 pub use crate::fetch::tree::Tree;
+pub use crate::remotes::credentials_prefix;
 pub use crate::report::StatusRequest;
 
 /// The repositories on this machine that Sources outside Teams may read.

@@ -1,7 +1,7 @@
 //! Reads the Secrets of `spec.secretRef`, `spec.decryption`, `spec.verify` and `spec.report`.
 
 use fleet_api::kubernetes::SECRETS;
-use fleet_api::sources::Source;
+use fleet_api::sources::{Source, SourceFormat};
 use helm::Helm;
 use jiff::Timestamp;
 use k8s_client::Client;
@@ -11,6 +11,8 @@ use serde_json::Value;
 
 use crate::fetch::credentials::Credentials;
 use crate::fetch::github::{self, Tokens};
+use crate::remotes::Address;
+use crate::roots::Copies;
 use crate::{Keys, Signers};
 
 async fn read<T>(
@@ -81,6 +83,33 @@ pub(crate) async fn credentials(
         credentials.add_helper_login(helm, spec.url()).await?;
     }
     Ok(credentials)
+}
+
+/// Returns those that a Source fetches its own repository with. A root of Argo CD without `spec.secretRef` has them from its copies,
+/// and `credentials` stay the only ones for the rest of that host.
+pub(crate) async fn for_repository(
+    client: &Client,
+    source: &Value,
+    credentials: Credentials,
+    github: &Tokens,
+    now: Timestamp,
+) -> Result<Credentials, String> {
+    let spec = Source::view(source).spec();
+    let address = Address::parse(spec.url())
+        .ok()
+        .filter(|_| spec.format() == SourceFormat::Argocd && !spec.secret_ref().is_present());
+    let Some(address) = address else {
+        return Ok(credentials);
+    };
+    let prefixes = Copies::read(client, source)
+        .await?
+        .prefixes(source)
+        .map_err(|it| it.to_string())?;
+    let found = prefixes.trust(
+        &address,
+        prefixes.credentials(&address, "").unwrap_or(credentials),
+    );
+    github.complete(found, spec.insecure() == Some(true), now).await
 }
 
 /// Returns the credentials of `spec.report`, with the key `token` as `bearerToken`. `github` has the URL of GitHub's API, which

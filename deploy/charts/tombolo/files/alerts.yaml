@@ -47,7 +47,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "Rollout {{ $labels.namespace }}/{{ $labels.name }} cannot go on"}
       - alert: TomboloSourceNotSynced
-        expr: max without (instance, pod, reason) (tombolo_source_state{reason!~"Synced|Suspended"})
+        expr: max without (instance, pod, reason) (tombolo_source_state{reason!~"Synced|Suspended|Excluded"})
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "Source {{ $labels.namespace }}/{{ $labels.name }} is not synced"}

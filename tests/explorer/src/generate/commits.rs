@@ -76,7 +76,8 @@ impl Generator {
                 self.failing(Kind::Job, Variant::Failing, Place::manifests(app)),
             ),
             70..76 => Edit::Break(Some(change), Defect::Syntax(app)),
-            76..82 => Edit::Break(Some(change), Defect::Typo(app)),
+            76..80 => Edit::Break(Some(change), Defect::Typo(app)),
+            80..82 => Edit::Break(Some(change), Defect::Excluded(app)),
             82..95 => Edit::Relabel(change),
             95..98 => Edit::Revert,
             98 => Edit::Delete(app),
@@ -140,7 +141,7 @@ fn a_few_hundred_seeds_have_every_refactoring() {
     let text: String = (0..200)
         .map(|seed| format!("{:?}", refactorings(seed, true)))
         .collect();
-    for word in "Sources|Flux|ArgoCd|approval: true|Create(|Merge(|MoveChart(|Move(|Edit(|Rename(|Relabel(|Typo(|Syntax(|Revert|Fix|Reconnect".split('|') {
+    for word in "Sources|Flux|ArgoCd|approval: true|Create(|Merge(|MoveChart(|Move(|Edit(|Rename(|Relabel(|Typo(|Excluded(|Syntax(|Revert|Fix|Reconnect".split('|') {
         assert!(text.contains(word), "no history has {word}");
     }
 }

@@ -10,7 +10,17 @@ use crate::model::{App, Item, has};
 impl Planner<'_> {
     pub(super) fn commit(&self, next: &State) -> (Vec<Action>, Vec<Wait>) {
         let (settings, before) = (&self.renderer.settings, &self.state);
-        let actions = self.push(self.renderer.files(next), next);
+        let exclusion = |flag: &str, state: &State| {
+            let Some(Defect::Excluded(app)) = state.defect else {
+                return None;
+            };
+            let (root, app) = (self.renderer.root(), self.renderer.app(app));
+            Some(Action::run(&format!(
+                "source set {root} {flag} {app} --wait=false"
+            )))
+        };
+        let mut actions = Vec::from_iter(exclusion("--include", before).or(exclusion("--exclude", next)));
+        actions.extend(self.push(self.renderer.files(next), next));
         if next.is_offline {
             return (actions, vec![Wait::Delivered]);
         }
@@ -28,7 +38,7 @@ impl Planner<'_> {
         };
         let mut waits = vec![match defect {
             Defect::Typo(_) => return (actions, vec![Wait::Held, Wait::Delivered]),
-            Defect::Syntax(_) => Wait::RenderFailed(failed),
+            Defect::Syntax(_) | Defect::Excluded(_) => Wait::RenderFailed(failed),
             Defect::Item(_) if settings.waves => Wait::RolledBack(failed),
             Defect::Item(Item { key, .. }) | Defect::Immutable(key) => {
                 Wait::Reported(failed, key.name.clone())

@@ -47,7 +47,8 @@ async fn expand(
         let progress = || format!("Building: {} done", fetched.finished_builds());
         let all = during(progress, fetched.expand(hub, root, ManualParents::Synced)).await?;
 
-        let found = all.findings();
+        let mut found = all.findings();
+        found.add(crate::roots::missing_credentials(hub, root, &found, &copies).await);
         let (remotes, objects) = (
             &found.remotes() - &assumed.remotes(),
             &found.copies() - &assumed.copies(),
@@ -68,6 +69,9 @@ async fn expand(
                 )
                 .is_err()
         {
+            assumed.add(Findings::from_iter(
+                found.iter().filter(|it| it.needs_input()).cloned(),
+            ));
             return Ok(Expanded {
                 fetched,
                 all,
@@ -100,6 +104,7 @@ fn outcome(
     name: &str,
 ) -> Outcome {
     match preview.rows[name].state {
+        State::Excluded => Outcome::Excluded,
         State::Suspended => Outcome::Suspended,
         State::Held | State::Refused => Outcome::Held,
         _ if held.contains(name) || !all.planned[name].partial_holds.is_empty() => Outcome::Held,
@@ -183,6 +188,7 @@ pub(super) async fn dry_run(
         errors: Findings::from_iter([assumed, surveyed.errors, preview.problems.clone(), holds]),
         warnings: Findings::from_iter([
             surveyed.warnings,
+            Findings::from_iter(all.unused_exclusions()),
             empty_generators,
             preview.warnings.clone(),
             report.warnings(),
@@ -255,10 +261,14 @@ fn print_objects(all: &Applications, show_secrets: bool, out: &mut (dyn Write + 
             );
             let findings = Findings::from_iter([it.holds.clone(), it.release_holds.clone()]);
             let holds = Vec::from_iter(findings.iter().map(ToString::to_string));
-            problems.add(findings.clone());
+            problems.add(
+                Some(findings.clone())
+                    .filter(|_| !it.is_excluded)
+                    .unwrap_or_default(),
+            );
             print(json!({
                 "directory": directory, "application": name, "parent": it.ancestors.first(), "position": it.position,
-                "definition": *it.definition, "holds": holds, "findings": findings, "suspendedBy": it.suspended_by, "built": !parts.is_empty(),
+                "definition": *it.definition, "holds": holds, "findings": findings, "suspendedBy": it.suspended_by, "excluded": it.is_excluded, "built": !parts.is_empty(),
                 "warnings": Vec::from_iter(parts.iter().flat_map(|it| it.warnings.iter().chain(it.built.iter().flat_map(|it| &it.warnings)))),
                 "objects": list(&manifests.objects), "skipped": list(&manifests.skipped),
                 "definitions": Vec::from_iter(manifests.definitions.iter().map(|it| &*it.0)),

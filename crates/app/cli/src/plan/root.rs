@@ -21,6 +21,7 @@ use crate::{Error, Format};
 /// How an application differs from what the hub has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
+    Excluded,
     Suspended,
     Held,
     Removed,
@@ -71,6 +72,17 @@ impl<'a> Preview<'a> {
         let live = roots::deliveries(hub, root).await?;
         let live = BTreeMap::from_iter(live.iter().map(|it| (meta::name(&it.0), it)));
         for (name, planned) in &all.planned {
+            if all.is_skipped(name) {
+                preview.rows.insert(
+                    name,
+                    Row {
+                        state: State::Unchanged,
+                        objects: 0,
+                        releases: 0,
+                    },
+                );
+                continue;
+            }
             let (live, mut source) = (live.get(&**name), planned.source.clone());
             // A Subscription's owner reference needs one.
             meta::set_text(&mut source, "uid", meta::uid(live.map_or(root, |it| &it.0)));
@@ -84,6 +96,7 @@ impl<'a> Preview<'a> {
                 .directory
                 .warnings
                 .iter()
+                .filter(|_| !planned.is_excluded)
                 .for_each(|it| hub.warn(&fleet_client::sanitize(it)));
             let own = Vec::from_iter(
                 all.variants(name)
@@ -91,6 +104,7 @@ impl<'a> Preview<'a> {
                     .map(|it| &it.1.content.parts),
             );
             let state = match live {
+                _ if planned.is_excluded => State::Excluded,
                 _ if planned.suspended_by.is_some() => State::Suspended,
                 _ if !planned.holds.is_empty() => State::Held,
                 _ if own.is_empty() => State::Removed,

@@ -9,8 +9,8 @@ use crate::roots::survey::{Found, name_clusters as name_some};
 use crate::shell::command;
 
 /// With the counts and the commands, these make at most 40 lines.
-const MAX_WARNINGS: usize = 12;
-const MAX_ERRORS: usize = 13;
+const MAX_WARNINGS: usize = 11;
+const MAX_ERRORS: usize = 12;
 
 /// What becomes of an application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +19,7 @@ pub(super) enum Outcome {
     Changed,
     Approval,
     Suspended,
+    Excluded,
     Held,
 }
 
@@ -77,6 +78,7 @@ impl Summary<'_> {
             (Outcome::Changed, "would change objects", false),
             (Outcome::Approval, "wait for an approval", true),
             (Outcome::Suspended, "suspended", false),
+            (Outcome::Excluded, "excluded", false),
             (Outcome::Held, "held", true),
         ] {
             let names = Vec::from_iter(self.outcomes.iter().filter(|it| *it.1 == outcome).map(|it| *it.0));
@@ -138,6 +140,9 @@ impl Summary<'_> {
         } else {
             by_cause(errors.iter(), MAX_ERRORS).join("\nerror: ")
         };
+        if self.outcomes.values().any(|it| *it == Outcome::Held) && !errors.iter().all(Finding::needs_input) {
+            text += "\nTo leave a definition alone instead, add --exclude [[KIND/]NAMESPACE/]NAME";
+        }
         let commands = self.commands();
         if !commands.is_empty() {
             text += &format!("\nTo go on, run:\n  {}", commands.join("\n  "));
@@ -209,7 +214,7 @@ mod tests {
         for expected in [
             "  held: 60 (r.app-004, r.app-009, ",
             "error: r.app-002: it is not supported; remove it (75 times; also r.app-006, ",
-            "error: 65 more cause(s); --details lists them",
+            "error: 66 more cause(s); --details lists them",
             "\n  tombolo source copy r secret/shop/s0 secret/shop/s4 -n team --context hub\n",
             "--path '{{ .cluster.name }}' --remote 'https://a/$(1)' --remote 'https://a/$(5)'",
         ] {

@@ -5,20 +5,23 @@ use std::io::Write;
 use std::sync::Arc;
 
 use adoption::Id;
+use adoption::argocd::repository_secret::secret_type;
 use application::DryRunMode;
 use application::source::{Operation, change, list_clusters};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::Digest;
 use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
-use fleet_api::roots::{FOR_CLUSTERS, FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
+use fleet_api::roots::{ARGOCD_SECRET_TYPE, FOR_CLUSTERS, FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
 use fleet_api::sources::Source;
 use fleet_client::{Hub, Lister as _, SubscriptionName};
 use gitops::takeover::member;
 use jiff::Timestamp;
 use k8s_client::DeleteOptions;
+use machinery::json::{entries, text};
 use machinery::{ApiResource, meta, names};
 use serde_json::{Value, json};
 
+use super::argocd_repositories;
 use super::survey::name_clusters;
 use crate::Error;
 use crate::error::Failures;
@@ -28,6 +31,8 @@ use crate::error::Failures;
 pub struct CopyOptions {
     /// Each is `secret/NAMESPACE/NAME` or `configmap/NAMESPACE/NAME`.
     pub objects: Vec<String>,
+    /// Adds all that the Argo CD in this namespace has for its repositories.
+    pub argocd_namespace: Option<String>,
     /// A file to read in place of the clusters.
     pub file: Option<crate::Source>,
     /// The only directory that the file is for.
@@ -115,10 +120,38 @@ fn parse(text: &str) -> Result<(ApiResource, Id), Error> {
 }
 
 fn content(object: &Value) -> Value {
-    ["type", "data", "stringData"]
-        .into_iter()
-        .filter_map(|it| Some((it, object.get(it)?.clone())))
-        .collect()
+    let fields = ["type", "data", "stringData"].into_iter();
+    let mut content = Value::from_iter(fields.filter_map(|it| Some((it, object.get(it)?.clone()))));
+    // With the label itself, an Argo CD on the hub would use the copy.
+    if let Some(found) = secret_type(object) {
+        meta::set_annotation(&mut content, ARGOCD_SECRET_TYPE, found);
+    }
+    content
+}
+
+/// Returns the root's clusters that `--selector` selects.
+async fn clusters(hub: &Hub, root: &Value, options: &CopyOptions) -> Result<Vec<Arc<Value>>, Error> {
+    let selector = options.selector.as_deref();
+    selector.map(fleet_client::parse_selector).transpose()?;
+    let selected = fleet_client::clusters::list(hub, selector.unwrap_or_default()).await?;
+    let mut clusters = list_clusters(hub, root).await?;
+    clusters.retain(|it| selected.iter().any(|other| meta::uid(other) == meta::uid(it)));
+    Ok(clusters)
+}
+
+fn unreadable(findings: &adoption::Findings) -> Error {
+    Error::Failed(format!(
+        "{findings}\nRead only some clusters with --selector, or a file with -f"
+    ))
+}
+
+/// Returns a Secret as an API server would store it.
+fn with_data(secret: &Value) -> Value {
+    let mut stored = secret.clone();
+    for (key, value) in entries(&secret["stringData"]) {
+        stored["data"][key] = fleet_api::secret::encode(text(value)).into();
+    }
+    stored
 }
 
 fn from_file(objects: &[Value], resource: &ApiResource, options: &CopyOptions) -> Result<Contents, Error> {
@@ -146,11 +179,7 @@ async fn from_clusters(
     options: &CopyOptions,
     old: &[Arc<Value>],
 ) -> Result<Contents, Error> {
-    let selector = options.selector.as_deref();
-    selector.map(fleet_client::parse_selector).transpose()?;
-    let selected = fleet_client::clusters::list(hub, selector.unwrap_or_default()).await?;
-    let mut clusters = list_clusters(hub, root).await?;
-    clusters.retain(|it| selected.iter().any(|other| meta::uid(other) == meta::uid(it)));
+    let (selector, clusters) = (options.selector.as_deref(), clusters(hub, root, options).await?);
     let read = member::all(hub, &clusters, async |member| {
         let found = member
             .client
@@ -165,11 +194,7 @@ async fn from_clusters(
                 .or(options.is_optional.then(|| json!({}))),
         ))
     });
-    let read = read.await.map_err(|it| {
-        Error::Failed(format!(
-            "{it}\nRead only some clusters with --selector, or a file with -f"
-        ))
-    })?;
+    let read = read.await.map_err(|it| unreadable(&it))?;
     let (title, has_path) = (
         format!("{} {id}", resource.kind),
         Source::view(root).spec().path().is_some(),
@@ -180,6 +205,14 @@ async fn from_clusters(
             read.len()
         )));
     };
+    if argocd_repositories::is_for_fetching(id, first) {
+        if read.iter().flat_map(|it| &it.1).any(|it| it != first) {
+            return Err(Error::Failed(format!(
+                "{title} differs between the clusters, and the hub fetches once for all; choose one with --selector"
+            )));
+        }
+        return Ok([(Scope::default(), first.clone())].into());
+    }
     // The clusters that are not read keep their own copies.
     let mut originals = Originals::new();
     for (copy, Scope { directory, clusters }) in old
@@ -236,6 +269,10 @@ impl Copies {
             Some(file) => from_file(&crate::read(std::slice::from_ref(file))?, &resource, options)?,
             None => from_clusters(hub, root, (&resource, &id), options, &old).await?,
         };
+        for secret in contents.values().filter(|it| secret_type(it).is_some()) {
+            gitops::credentials_prefix(&with_data(secret))
+                .map_err(|it| Error::Failed(format!("Secret {id}: {it}")))?;
+        }
         let new = Vec::from_iter(contents.into_iter().map(|(scope, mut object)| {
             let Scope { directory, clusters } = &scope;
             let parts = [json!(name), json!(id), json!(directory)].into_iter().chain(clusters.as_deref().map(Value::from));
@@ -293,7 +330,12 @@ impl Copies {
                 hub.client.create(resource, namespace, copy).await
             };
             written.map_err(failed())?;
-            writeln!(out, "{kind}/{name} copied for {}", Scope::of(copy).describe())?;
+            let prefix = secret_type(copy).and_then(|_| gitops::credentials_prefix(&with_data(copy)).ok());
+            writeln!(
+                out,
+                "{kind}/{name} copied for {}",
+                prefix.unwrap_or_else(|| Scope::of(copy).describe())
+            )?;
         }
         delete(last, out).await
     }
@@ -322,13 +364,23 @@ pub async fn copy(
             "-f: name only the object that the file has".to_owned(),
         ));
     }
-    let objects = BTreeSet::from_iter(&options.objects);
+    let mut objects = BTreeSet::from_iter(options.objects.iter().cloned());
     objects.iter().try_for_each(|it| parse(it).map(drop))?;
     let (namespace, live) = (super::namespace(hub, name)?, super::get(hub, name).await?);
     let planned = json!({"metadata": {"namespace": namespace, "name": name.name}, "spec": {"path": options.path, "clusterSelector": {}}});
-    let (mut all, mut failures) = (Vec::new(), Failures::default());
-    for object in objects {
-        let read = Copies::read(hub, live.as_ref().unwrap_or(&planned), object, options).await;
+    let (root, mut all, mut failures) = (live.as_ref().unwrap_or(&planned), Vec::new(), Failures::default());
+    if let Some(namespace) = &options.argocd_namespace {
+        let found = argocd_repositories::find(hub, &clusters(hub, root, options).await?, namespace).await;
+        let found = found.map_err(|it| unreadable(&it))?;
+        if found.is_empty() {
+            hub.warn(&format!(
+                "no cluster has Argo CD's repository Secrets in the namespace {namespace}"
+            ));
+        }
+        objects.extend(found.into_keys());
+    }
+    for object in &objects {
+        let read = Copies::read(hub, root, object, options).await;
         failures.record(read.map(|it| all.push(it)))?;
     }
     failures.finish()?;

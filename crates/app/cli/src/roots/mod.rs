@@ -1,6 +1,7 @@
 //! What the `source` commands do for a [root](fleet_api::roots).
 
 mod argocd_clusters;
+mod argocd_repositories;
 mod copy;
 mod hand_back;
 
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use application::DryRunMode;
 use application::source::{Operation, await_report, change, has_reported, roots};
-use fleet_api::sources::{MODIFIED, SOURCES, SUSPENDED, SYNCED, Source};
+use fleet_api::sources::{EXCLUDED, MODIFIED, SOURCES, SUSPENDED, SYNCED, Source};
 use fleet_client::{Hub, Lister as _, SubscriptionName, sanitize, subscriptions};
 use fleet_status::overview::{condition, source_tree};
 use jiff::Timestamp;
@@ -24,6 +25,7 @@ use machinery::meta;
 use serde_json::Value;
 
 pub use self::argocd_clusters::{ClusterSecrets, copy_from_argocd};
+pub(crate) use self::argocd_repositories::missing_credentials;
 pub(crate) use self::copy::preview_copies;
 pub use self::copy::{CopyOptions, copy};
 pub use self::hand_back::hand_back;
@@ -220,11 +222,15 @@ pub(crate) async fn report(
             Source::view(source).status().revision().warnings(),
         );
         let reason = text(&synced["reason"]);
-        warnings.iter().for_each(|it| hub.warn(&sanitize(it)));
+        warnings
+            .iter()
+            .filter(|_| reason != EXCLUDED)
+            .for_each(|it| hub.warn(&sanitize(it)));
         *counts.entry(reason.to_owned()).or_insert(0) += 1;
         if ![
             SYNCED,
             SUSPENDED,
+            EXCLUDED,
             MODIFIED,
             "WaitingForDependency",
             // Of an earlier hub.
@@ -245,6 +251,10 @@ pub(crate) async fn report(
             counts.join(", ")
         }
     )?;
-    problems.add(adoption::Findings::from_iter(commit.warnings().iter()));
+    if problems.is_empty() {
+        commit.warnings().iter().for_each(|it| hub.warn(&sanitize(it)));
+    } else {
+        problems.add(adoption::Findings::from_iter(commit.warnings().iter()));
+    }
     Ok(problems.finish()?)
 }

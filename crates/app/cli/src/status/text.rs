@@ -89,18 +89,17 @@ pub(super) fn print(
     ];
     table(&header, shown.iter().map(row).collect(), more, out)?;
     let (shown, more) = detail.split(&report.sources, MAX_ROWS, "Sources");
+    let columns = 4 + usize::from(shown.iter().any(|it| !it.definition.is_empty()));
     let rows = shown.iter().map(|it| {
-        [
-            &it.namespace,
-            &crate::roots::indent(it.depth, &it.name),
-            &it.state,
-            &it.revision,
-        ]
-        .map(String::clone)
-        .into()
+        let name = crate::roots::indent(it.depth, &it.name);
+        [&it.namespace, &name, &it.state, &it.revision, &it.definition]
+            .into_iter()
+            .take(columns)
+            .cloned()
+            .collect()
     });
     table(
-        &["NAMESPACE", "SOURCE", "STATUS", "REVISION"],
+        &["NAMESPACE", "SOURCE", "STATUS", "REVISION", "DEFINITION"][..columns],
         rows.collect(),
         more,
         out,

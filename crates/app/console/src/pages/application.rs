@@ -8,6 +8,7 @@ use clock::MutexExt as _;
 use distribution::ordering::dependencies::direct;
 use fleet_api::apps::{DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
 use fleet_api::labels::SUBSCRIPTION_UID;
+use fleet_api::sources::{COMMIT, SOURCES};
 use fleet_client::Lister as _;
 use fleet_status::overview::{self, Snapshot, has_lost_tunnel};
 use machinery::json::list;
@@ -20,11 +21,11 @@ use super::listing::Filter;
 use super::matrix::{self, Delivery};
 use super::{
     Location, ROWS, commits, dependencies, health, href, names, not_found, overrides, problems, revisions,
-    rollout, serving, tree,
+    rollout, roots, serving, tree,
 };
 use crate::actions;
 use crate::source::{Source, api_error};
-use crate::view::{Action, Block, Health, Page, Section, link};
+use crate::view::{Action, Block, Health, Page, Section};
 
 const FILTER_FROM: usize = 10;
 
@@ -43,7 +44,20 @@ pub(super) async fn load(
     name: &str,
     location: &Location,
 ) -> Result<Page, ApiError> {
-    let subscription = find(source, namespace, name).await?;
+    match find(source, namespace, name).await {
+        Err(error) if error.code == 404 => {
+            let all = source
+                .objects(&SOURCES, Some(namespace), "")
+                .await
+                .unwrap_or_default();
+            let found = all.into_iter().find(|it| meta::name(it) == name);
+            roots::load(source, found.ok_or(error)?, location).await
+        }
+        found => page(source, found?, location).await,
+    }
+}
+
+async fn page(source: &Arc<Source>, subscription: Arc<Value>, location: &Location) -> Result<Page, ApiError> {
     let selector = format!("{SUBSCRIPTION_UID}={}", meta::uid(&subscription));
     let (descriptions, pedia_clusters) = (DESCRIPTIONS, PEDIA_CLUSTERS);
     let (snapshot, explanation, descriptions, pedia_clusters, log) = tokio::join!(
@@ -107,12 +121,11 @@ pub(super) async fn load(
         overrides::blocks(&subscription, &bound, &failing.collect(), &snapshot, location);
     let strategy = explained.map_or("", Explanation::strategy);
     let rollout = snapshot.rollout_of(&subscription);
+    let own = snapshot.sources.first().map(|it| &**it);
+    let [definition, releases] = own.map(roots::definitions).unwrap_or_default();
     Ok(Page {
-        context: vec![
-            link("Applications", "/applications".to_owned()).into(),
-            namespace.into(),
-        ],
-        title: name.to_owned(),
+        context: roots::context(meta::namespace(&subscription), own),
+        title: meta::name(&subscription).to_owned(),
         status: Some(status),
         actions: buttons(source, &subscription, &snapshot, known_revisions).await,
         sections: vec![
@@ -126,6 +139,8 @@ pub(super) async fn load(
             tree::section(source, &subscription, groups, unavailable, location).await,
             dependencies(source, &subscription, &snapshot).await,
             origin(&snapshot, &subscription),
+            definition,
+            releases,
             revisions::section(&subscription, repository, log),
             Section::new("Overrides", overrides).subtitled("a later one wins"),
             Section::new(
@@ -199,12 +214,17 @@ fn origin(snapshot: &Snapshot, subscription: &Value) -> Section {
         .remotes()
         .iter()
         .map(|it| ("Remote", it.to_owned().into()));
+    let facts = [
+        ("Sync", roots::sync_status(source).into()),
+        ("Last synced", synced),
+        (
+            "Last change",
+            meta::annotation(subscription, COMMIT).unwrap_or_default().into(),
+        ),
+    ];
     Section::new(
         "Source",
-        [
-            Block::Paragraph(overview::describe_applied(source, Some(subscription))),
-            Block::Facts([("Last synced", synced)].into_iter().chain(remotes).collect()),
-        ],
+        [Block::Facts(facts.into_iter().chain(remotes).collect())],
     )
     .subtitled(revision.url())
 }

@@ -4,19 +4,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::kstatus;
 use fleet_api::teams::Tenancy;
 use fleet_status::overview::{self};
 use machinery::{ApiError, meta};
 
 use super::health::{self, ClusterHealth};
 use super::listing::{self, Row};
-use super::{Location, fleet, href, rollout, summary, time};
+use super::{Location, fleet, href, rollout, roots, summary, time};
 use crate::source::Source;
 use crate::view::{Block, Cell, Health, Page, Section, link};
-
-/// The deepest level that the style sheet indents.
-const MAX_DEPTH: u8 = 6;
 
 fn page(
     title: &'static str,
@@ -123,28 +119,47 @@ pub(super) async fn applications(source: &Arc<Source>, location: &Location) -> R
         overview::report(&snapshot),
         Tenancy::new(&snapshot.teams, &snapshot.team_namespaces),
     );
-    let rows = health::applications(&snapshot, &report).into_iter().map(|it| {
-        let key = (&it.summary.namespace, &it.summary.name);
-        let origin = report.sources.iter().find(|it| (&it.namespace, &it.name) == key);
-        Row {
+    let sources: HashMap<_, _> = snapshot
+        .sources
+        .iter()
+        .map(|it| (meta::namespaced_name(it), it))
+        .collect();
+    let rows = health::applications(&snapshot, &report)
+        .into_iter()
+        .map(|it| Row {
             object: it.object,
             health: it.status.health,
             cells: vec![
                 it.link(),
+                sources
+                    .get(&meta::namespaced_name(it.object))
+                    .map_or("".into(), |it| roots::sync_status(it).note("").into()),
                 it.status.clone().into(),
                 it.meter(),
-                tenancy.owner(key.0).team().map_or("", |it| &it.team).into(),
+                tenancy
+                    .owner(&it.summary.namespace)
+                    .team()
+                    .map_or("", |it| &it.team)
+                    .into(),
                 it.summary
                     .rollout
                     .as_ref()
                     .map_or("".into(), |it| rollout::state(it).into()),
-                origin.map_or("", |it| &it.revision).into(),
+                meta::annotation(it.object, fleet_api::sources::COMMIT)
+                    .unwrap_or_default()
+                    .into(),
                 time(Some(meta::creation_timestamp(it.object))),
             ],
-        }
-    });
+        });
     let titles = [
-        "Name", "Status", "Clusters", "Team", "Rollout", "Source", "Created",
+        "Name",
+        "Sync",
+        "Status",
+        "Clusters",
+        "Team",
+        "Rollout",
+        "Last change",
+        "Created",
     ];
     let mut page = page(
         "Applications",
@@ -153,57 +168,7 @@ pub(super) async fn applications(source: &Arc<Source>, location: &Location) -> R
         summary::no_applications(&snapshot),
         location,
     );
-    page.sections.extend(roots(&snapshot, location));
+    page.sections
+        .push(Section::new("Roots", roots::tree(&snapshot, &report, location)));
     Ok(page)
-}
-
-/// The applications of each root as a tree, with those that have no Subscription yet.
-fn roots(snapshot: &overview::Snapshot, location: &Location) -> Option<Section> {
-    let view = fleet_api::sources::Source::view;
-    let all = overview::source_tree(
-        snapshot
-            .sources
-            .iter()
-            .map(|it| &**it)
-            .filter(|it| view(it).is_root() || view(it).root().is_some()),
-    );
-    let (shown, pager) = location.paginate("roots", &all, super::ROWS);
-    let rows = shown.iter().map(|&(depth, source)| {
-        let ready = overview::condition(source, fleet_api::reasons::READY);
-        let (health, note) = match kstatus::Health::of(source) {
-            kstatus::Health::Ready => (Health::Ok, ""),
-            kstatus::Health::Reconciling => (Health::Busy, overview::text(&ready["message"])),
-            kstatus::Health::Stalled => (Health::Error, overview::text(&ready["message"])),
-        };
-        let own = snapshot.subscriptions.iter().find(|it| {
-            meta::name(it) == meta::name(source) && meta::namespace(it) == meta::namespace(source)
-        });
-        let name = link(
-            meta::name(source),
-            own.map(|it| href::application(it)).unwrap_or_default(),
-        );
-        let caption = if depth == 0 { meta::namespace(source) } else { "" };
-        [
-            Cell::Branch(
-                u8::try_from(depth).unwrap_or(MAX_DEPTH).min(MAX_DEPTH),
-                caption.to_owned(),
-                name,
-            ),
-            health
-                .status(super::problems::humanize(
-                    ready["reason"].as_str().unwrap_or("Pending"),
-                ))
-                .note(note)
-                .into(),
-            view(source).status().revision().name().into(),
-        ]
-    });
-    (!all.is_empty()).then(|| {
-        Section::new(
-            "Roots",
-            [Block::table(["Source", "Status", "Commit"], rows)]
-                .into_iter()
-                .chain(pager),
-        )
-    })
 }

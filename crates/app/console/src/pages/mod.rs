@@ -20,6 +20,7 @@ mod pod;
 mod problems;
 mod revisions;
 mod rollout;
+mod roots;
 mod search;
 mod search_views;
 mod serving;

@@ -78,7 +78,7 @@ fn page_of(problem: &overview::Problem, snapshot: &Snapshot) -> Option<String> {
         return None;
     };
     match &*problem.kind {
-        "Subscription" => Some(format!("/applications/{object}")),
+        "Subscription" | "Source" => Some(format!("/applications/{object}")),
         "ManagedCluster" | "PediaCluster" => Some(cluster_page(object)),
         "Rollout" => {
             let rollout = snapshot

@@ -189,6 +189,9 @@ pub struct SourceStatus {
     /// The root whose application it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<String>,
+    /// The name by which Flux or Argo CD knows that application.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub definition: String,
     /// Its level in the [tree](super::source_tree).
     #[serde(skip)]
     pub depth: usize,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleet_api::reasons::READY;
-use fleet_api::sources::{COMMIT, MODIFIED, REPORTED, SUSPENDED, SYNCED, Source, describe};
+use fleet_api::sources::{COMMIT, EXCLUDED, MODIFIED, REPORTED, SUSPENDED, SYNCED, Source, describe};
 use machinery::meta;
 use serde_json::Value;
 
@@ -89,12 +89,13 @@ fn unreported(source: &Value) -> Option<Problem> {
 }
 
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
-    let mut all = Vec::new();
+    let (mut all, mut excluded) = (Vec::new(), Vec::new());
     let subscriptions = BTreeMap::from_iter(snapshot.subscriptions.iter().map(|it| (key(it), it)));
     for (depth, source) in source_tree(snapshot.sources.iter().map(|it| &**it)) {
         let (name, synced) = (qualified_name(source), condition(source, SYNCED));
         all.push(SourceStatus {
             root: Source::view(source).root().map(str::to_owned),
+            definition: fleet_api::roots::definition_title(source),
             depth,
             namespace: meta::namespace(source).to_owned(),
             name: meta::name(source).to_owned(),
@@ -133,6 +134,10 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
         problems.extend(unreported(source));
         let (severity, purpose, command) = match text(&synced["reason"]) {
             SYNCED => continue,
+            EXCLUDED => {
+                excluded.push(name);
+                continue;
+            }
             SUSPENDED if meta::annotation(source, application::source::roots::HANDING_BACK).is_some() => {
                 (Severity::Warning, "Finish", "hand-back")
             }
@@ -166,6 +171,18 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
             problem.hint("Add the flag", command);
         }
         problem.hint(purpose, format!("tombolo source {command} {}", cli_args(source)));
+        problems.push(problem);
+    }
+    if !excluded.is_empty() {
+        let summary = format!(
+            "excluded by their roots, and neither updated nor deleted: {}",
+            excluded.join(", ")
+        );
+        let mut problem = Problem::new(Severity::Warning, "SourceExcluded", "Source", excluded, summary);
+        problem.hint(
+            "Deliver one again",
+            "tombolo source set ROOT --include NAME".to_owned(),
+        );
         problems.push(problem);
     }
     all

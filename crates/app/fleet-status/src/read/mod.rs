@@ -13,6 +13,7 @@ use fleet_api::apps::{
 use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
 use fleet_api::rollouts::ROLLOUTS;
 use fleet_api::sources::{SOURCES, Source};
+use fleet_client::definitions::Access;
 use fleet_client::{Error, Hub, Lister, subscriptions};
 use jiff::Timestamp;
 use machinery::{ApiResource, meta};
@@ -106,9 +107,10 @@ pub async fn read_with_causes(
 
 /// A root has no Subscription, nor has an application that was held from the start.
 async fn subscription_or_source(hub: &Hub, text: &str) -> Result<Value, Error> {
-    let (namespace, name) = subscriptions::split_name(text)?;
-    match subscriptions::get(hub, text).await {
+    match subscriptions::get(hub, text, Access::Read).await {
         Err(error @ Error::Missing(_)) => {
+            let application = subscriptions::by_definition(hub, text, Access::Read).await?;
+            let (namespace, name) = subscriptions::split_name(application.as_deref().unwrap_or(text))?;
             subscriptions::of_root(hub, hub.scope.namespace_for(&SOURCES, namespace)?, name)
                 .await
                 .ok_or(error)

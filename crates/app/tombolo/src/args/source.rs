@@ -18,8 +18,11 @@ pub(crate) enum SourceCommand {
     /// Create a Source, which delivers each new revision of a directory.
     Add(Box<AddArgs>),
     /// Let a Source fetch more remotes, or change how it is built, where it reports, or a root's waves.
-    #[command(mut_group("BuildArgs", |it| it.required(true)))]
+    #[command(mut_group("BuildArgs", |it| it.required(true).arg("include")))]
     Set {
+        /// For a root: deliver again what --exclude has named. May be repeated.
+        #[arg(long, value_name = "[[KIND/]NAMESPACE/]NAME")]
+        include: Option<Vec<String>>,
         #[command(flatten)]
         build: Box<BuildArgs>,
         #[command(flatten)]
@@ -72,8 +75,14 @@ pub(crate) struct CopyArgs {
     #[arg(value_name = "[NAMESPACE/]ROOT")]
     pub(crate) name: SubscriptionName,
     /// The objects in the clusters. KIND is secret or configmap.
-    #[arg(value_name = "KIND/NAMESPACE/NAME", required = true)]
+    #[arg(
+        value_name = "KIND/NAMESPACE/NAME",
+        required_unless_present = "argocd_repositories"
+    )]
     objects: Vec<String>,
+    /// Copy all repository Secrets, credential templates, known hosts and CAs of the Argo CD in this namespace [default: argocd].
+    #[arg(long, value_name = "NAMESPACE", num_args = 0..=1, require_equals = true, default_missing_value = "argocd", conflicts_with = "filename")]
+    argocd_repositories: Option<String>,
     /// The path of a root that does not exist yet, so that each directory can have its own copy.
     #[arg(long, value_name = "DIR")]
     path: Option<String>,
@@ -99,6 +108,7 @@ impl CopyArgs {
     pub(crate) fn options(&self) -> cli::roots::CopyOptions {
         cli::roots::CopyOptions {
             objects: self.objects.clone(),
+            argocd_namespace: self.argocd_repositories.clone(),
             file: self.filename.as_deref().map(Into::into),
             directory: self.directory.clone(),
             path: self.path.clone(),
@@ -251,6 +261,9 @@ pub(crate) struct BuildArgs {
     /// For a root: a file with the spec of a Rollout, which each application gets.
     #[arg(long, value_name = "FILE")]
     rollout: Option<PathBuf>,
+    /// For a root: neither update nor delete what this definition or application has. May be repeated.
+    #[arg(long, value_name = "[[KIND/]NAMESPACE/]NAME")]
+    exclude: Option<Vec<String>>,
     /// For a root, as Flux's flag: the ServiceAccount of a definition that names none.
     #[arg(long, value_name = "NAME")]
     default_service_account: Option<String>,
@@ -311,7 +324,7 @@ impl BuildArgs {
         let has_report = machinery::json::entries(&report).any(|it| !it.1.is_null());
         Ok(json!({
             "report": has_report.then_some(report),
-            "remotes": self.remote, "decryption": decryption, "verify": verify, "chartMode": self.chart_mode,
+            "remotes": self.remote, "exclude": self.exclude, "decryption": decryption, "verify": verify, "chartMode": self.chart_mode,
             "flux": (flux != FluxFlags::default()).then_some(flux),
             "argocd": (argocd != ArgocdSettings::default()).then_some(argocd), "valuesFiles": self.values_file,
             "rollout": self.rollout.as_deref().map(cli::roots::read_rollout).transpose()?,

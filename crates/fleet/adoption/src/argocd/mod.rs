@@ -9,6 +9,7 @@ mod kustomize;
 pub mod live;
 mod marks;
 mod project;
+pub mod repository_secret;
 mod set;
 mod source;
 mod template;

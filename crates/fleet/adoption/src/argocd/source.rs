@@ -67,6 +67,7 @@ impl<'a> Checkout<'a> {
             secrets: Vec::new(),
             insecure: false,
             source_repos: None,
+            project: String::new(),
         };
         let origin = match chart {
             Some(name) if url.contains("://") => Origin::Chart(other(url.to_owned()), name.to_owned()),
@@ -82,7 +83,7 @@ impl<'a> Checkout<'a> {
         }
     }
 
-    fn of(scope: &'a Scope<'a>, source: &Value, source_repos: Option<&[String]>) -> Self {
+    fn of(scope: &'a Scope<'a>, source: &Value, project: &str, source_repos: Option<&[String]>) -> Self {
         let mut checkout = Self::new(
             scope,
             text(&source["repoURL"]),
@@ -91,6 +92,7 @@ impl<'a> Checkout<'a> {
         );
         if let Origin::Other(repository) | Origin::Chart(repository, _) = &mut checkout.origin {
             repository.source_repos = source_repos.map(<[String]>::to_vec);
+            project.clone_into(&mut repository.project);
         }
         checkout
     }
@@ -149,11 +151,12 @@ pub(super) fn build(
     scope: &Scope<'_>,
 ) -> Result<Built, Stop> {
     let (sources, mut result) = (sources(application), Built::default());
-    let all = Vec::from_iter(
-        sources
-            .iter()
-            .map(|it| (text(&it.1["ref"]), Checkout::of(scope, it.1, source_repos))),
-    );
+    let all = Vec::from_iter(sources.iter().map(|it| {
+        (
+            text(&it.1["ref"]),
+            Checkout::of(scope, it.1, text(&application["spec"]["project"]), source_repos),
+        )
+    }));
     for ((field, source), (_, checkout)) in sources.iter().zip(&all) {
         let path = match (given(&source["chart"]), given(&source["path"])) {
             (Some(_), _) => String::new(),

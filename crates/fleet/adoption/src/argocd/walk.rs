@@ -172,6 +172,19 @@ fn defines(part: &Part) -> Fingerprint {
     }
 }
 
+/// Returns an AppProject that also allows the repositories whose Secrets name it.
+fn with_repositories(project: &Object, urls: Vec<String>) -> Object {
+    if urls.is_empty() {
+        return project.clone();
+    }
+    let mut all = Value::clone(project);
+    all["spec"]["sourceRepos"] = strings(&project["spec"]["sourceRepos"])
+        .map(str::to_owned)
+        .chain(urls)
+        .collect();
+    all.into()
+}
+
 /// Makes a child wait for all that its parent waits for, because each of its revisions may carry an edit of its definition.
 fn bind((name, mut application): Found, parent: &Application) -> Found {
     application.gate.approval = parent.gate.approval;
@@ -198,6 +211,7 @@ fn child(name: String, (definition, position): (Object, String), (parent_name, p
         .cloned()
         .chain(stays.then(|| name.clone()))
         .collect();
+    application.is_excluded = parent.is_excluded;
     application.suspended_by = is_paused.then(|| Feed::from_object(&application.definition).to_string());
     (name, application)
 }
@@ -293,7 +307,8 @@ impl<'a> Walk<'a> {
     fn add(&mut self, mut found: Found) {
         let definition = found.1.definition.clone();
         let key = (meta::kind(&definition).to_owned(), Id::of(&definition));
-        let exclusion = match self.result.definitions.get(&key) {
+        found.1.is_excluded |= crate::is_excluded(self.scope.root, &found.0, &definition);
+        let refusal = match self.result.definitions.get(&key) {
             Some(known) if known["spec"] == definition["spec"] => return,
             Some(_) => Some("it is also defined with another spec".to_owned()),
             None if found.1.ancestors.len() >= MAX_DEPTH => {
@@ -304,8 +319,8 @@ impl<'a> Walk<'a> {
             }
             None => None,
         };
-        let is_excluded = exclusion.is_some();
-        let mut problems = exclusion.map_or_else(|| fields::check(&definition), Findings::from);
+        let is_refused = refusal.is_some();
+        let mut problems = refusal.map_or_else(|| fields::check(&definition), Findings::from);
         if definition["spec"]["project"] != "" || !found.1.ancestors.is_empty() {
             self.result.definitions.entry(key).or_insert(definition.clone());
         }
@@ -314,7 +329,7 @@ impl<'a> Walk<'a> {
             SET => self.add_set(&mut found),
             _ => self.add_application(&mut found),
         };
-        if meta::kind(&definition) == APPLICATION && !is_excluded && result != Err(Stop::Pending) {
+        if meta::kind(&definition) == APPLICATION && !is_refused && result != Err(Stop::Pending) {
             self.add_children(&mut found);
         }
         let (name, mut application) = found;
@@ -421,7 +436,12 @@ impl<'a> Walk<'a> {
             Some(it) => fields::check(it)
                 .finish()
                 .within(format!("AppProject {name}"))
-                .map(|()| Some(it.clone())),
+                .map(|()| {
+                    Some(with_repositories(
+                        it,
+                        self.scope.inputs.repositories_of(meta::name(it)),
+                    ))
+                }),
             None if ["", "default"].contains(&name) => Ok(None),
             None => Err(format!("no application defines AppProject {name}")
                 .remedy("commit it")
@@ -453,6 +473,7 @@ impl<'a> Walk<'a> {
             .into_iter()
             .chain(is_local.then_some((LOCAL_NAME, LOCAL_SERVER)))
             .unzip();
+        let project_id = project.as_ref().map(|it| it.fingerprint);
         let project = project.as_ref().map(|it| Project {
             spec: &it["spec"],
             application: definition,
@@ -461,7 +482,10 @@ impl<'a> Walk<'a> {
         });
         project.iter().try_for_each(Project::admit).map_err(denied)?;
         let source_repos = project.as_ref().and_then(Project::source_repos);
-        let part = self.build(definition, cluster, source_repos.as_deref(), self.scope)?;
+        let part = match self.scope.inputs.skipped(&found.0) {
+            Some(_) => Arc::default(),
+            None => self.build(definition, cluster, source_repos.as_deref(), self.scope)?,
+        };
         let terms = &mut application.content.terms;
         if let Some(project) = project {
             (terms.namespaced_kinds, terms.service_account) = (
@@ -498,6 +522,15 @@ impl<'a> Walk<'a> {
             state: RequiredState::Applied,
             initially: true,
         }));
+        let inputs = (
+            definition,
+            project_id,
+            cluster.map(|it| &it.capabilities),
+            &application.gate,
+            &terms.requires,
+        );
+        application.context = (part.definitions.is_empty() && !application.ancestors.is_empty())
+            .then(|| Fingerprint::of(&inputs));
         application.content.parts.push(Arc::clone(&part));
         if part.objects.is_empty() {
             Ok(())
@@ -598,7 +631,7 @@ impl<'a> Walk<'a> {
         );
         let is_one_each = clusters.len() > 1 && clusters.len() == all.iter().flatten().count();
         for (index, applications) in all.iter().enumerate() {
-            if applications.is_empty() {
+            if applications.is_empty() && !found.1.is_excluded {
                 self.result
                     .empty_generators
                     .add(set::no_results(set, index).in_file(&found.1.position));

@@ -1,6 +1,6 @@
 //! The objects of a directory that its definitions can name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use machinery::json::{items, text};
@@ -57,35 +57,49 @@ pub(super) fn entries<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<Arc<
     all
 }
 
-/// An entry, and the ServiceAccount that applies it.
-type Applied = (Arc<Entry>, Option<Id>);
+/// An entry, the ServiceAccount that applies it, and its application.
+type Applied = (Arc<Entry>, Option<Id>, Arc<str>);
 
 #[derive(Default)]
 pub(super) struct Inventory {
     entries: BTreeMap<Arc<Id>, Vec<Applied>>,
     pub(super) permissions: Permissions,
+    /// The applications that have roles or bindings.
+    pub(super) with_rbac: BTreeSet<Arc<str>>,
 }
 
 impl Inventory {
-    pub(super) fn add(&mut self, entries: &[Arc<Entry>], account: Option<&Id>) {
+    pub(super) fn add(&mut self, entries: &[Arc<Entry>], account: Option<&Id>, application: &str) {
+        let application = Arc::from(application);
         for entry in entries {
             if entry.kind == RBAC_GROUP {
+                self.with_rbac.insert(Arc::clone(&application));
                 self.permissions.add(entry.object.clone(), account);
             } else {
-                self.entries
-                    .entry(Arc::clone(&entry.id))
-                    .or_default()
-                    .push((Arc::clone(entry), account.cloned()));
+                self.entries.entry(Arc::clone(&entry.id)).or_default().push((
+                    Arc::clone(entry),
+                    account.cloned(),
+                    Arc::clone(&application),
+                ));
             }
         }
     }
 
     /// Ignores what a tenant lists and may not create.
-    pub(super) fn find(&self, kind: &str, id: &Id) -> Option<Object> {
+    fn entry(&self, kind: &str, id: &Id) -> Option<&Applied> {
         let mut all = self.entries.get(id)?.iter();
-        let (entry, account) = all.find(|(it, account)| {
+        all.find(|(it, account, _)| {
             it.kind == kind && self.permissions.may_create(account.as_ref(), &it.object)
-        })?;
+        })
+    }
+
+    /// Returns the application that has an object.
+    pub(super) fn provider(&self, kind: &str, id: &Id) -> Option<&str> {
+        Some(&self.entry(kind, id)?.2)
+    }
+
+    pub(super) fn find(&self, kind: &str, id: &Id) -> Option<Object> {
+        let (entry, account, _) = self.entry(kind, id)?;
         if kind.ends_with("Repository") && account.as_ref().is_some_and(|it| self.permissions.is_tenant(it)) {
             let mut marked = Value::clone(&entry.object);
             meta::set_annotation(&mut marked, OF_TENANT, "true");

@@ -17,7 +17,7 @@ use crate::scope::{Scope, Stop};
 use crate::{Describe as _, Finding, Findings, Fingerprint, Interner, Object, Part};
 
 /// A Kustomization without its releases.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Manifests {
     pub(super) part: Arc<Part>,
     pub(super) entries: Vec<Arc<Entry>>,
@@ -113,6 +113,10 @@ pub(super) fn translate(
             )
         } else if installation::starts_flux(&object) {
             part.warnings.push(installation::warning(&object));
+            part.skipped.push(object.into());
+            Ok(())
+        } else if meta::kind(&object) == "ResourceSet" && crate::is_excluded(scope.root, "", &object) {
+            part.warnings.push(format!("{title} is excluded"));
             part.skipped.push(object.into());
             Ok(())
         } else {

@@ -1,6 +1,7 @@
 //! Reads Flux's Kustomizations and HelmReleases. `walk` goes through the Kustomizations of a directory, and `kustomization` and
 //! `release` each translate one definition.
 
+mod context;
 mod envsubst;
 
 mod installation;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleet_api::feed::Feed;
 use fleet_api::releases::Release;
-use fleet_api::roots::{RequiredState, Requirement};
+use fleet_api::roots::{RequiredState, Requirement, is_excluded};
 use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
@@ -20,16 +20,32 @@ pub(super) type Releases = BTreeMap<Id, (String, Option<Feed>)>;
 type States = BTreeSet<(String, RequiredState)>;
 
 pub(super) struct Order<'a> {
-    pub(super) root: &'a str,
+    pub(super) root: &'a Value,
     pub(super) tree: &'a Tree,
     pub(super) releases: &'a Releases,
 }
 
 impl Order<'_> {
+    fn name(&self, id: &Id) -> String {
+        id.application(meta::name(self.root))
+    }
+
+    fn is_excluded(&self, name: &str) -> bool {
+        self.tree.get(name).is_some_and(|it| it.is_excluded)
+    }
+
+    /// Nothing waits for an excluded Kustomization, which need not be defined.
+    fn direct(&self, definition: &Value) -> Vec<Id> {
+        let all = items(&definition["spec"]["dependsOn"]).map(|it| Id::referenced(it, definition));
+        all.filter(|it| {
+            !self.is_excluded(&self.name(it))
+                && !is_excluded(self.root, KUSTOMIZATION, &it.namespace, &it.name)
+        })
+        .collect()
+    }
+
     fn dependencies(&self, definition: &Value) -> Vec<String> {
-        items(&definition["spec"]["dependsOn"])
-            .map(|it| Id::referenced(it, definition).application(self.root))
-            .collect()
+        self.direct(definition).iter().map(|it| self.name(it)).collect()
     }
 
     /// Adds what makes a Kustomization ready in Flux. Returns the Kustomizations that must be ready too.
@@ -49,7 +65,7 @@ impl Order<'_> {
                 .filter(|it| meta::kind(&it.0) == KUSTOMIZATION);
             next.extend(
                 children
-                    .map(|it| Id::of(&it.0).application(self.root))
+                    .map(|it| self.name(&Id::of(&it.0)))
                     .filter(|it| it != name),
             );
             return next;
@@ -61,7 +77,9 @@ impl Order<'_> {
                 .flat_map(|it| &it.objects)
                 .filter(|it| it["kind"] == check["kind"] && meta::name(it) == id.name);
             match (meta::kind(check), self.releases.get(&id)) {
-                (KUSTOMIZATION, _) => next.push(id.application(self.root)),
+                (KUSTOMIZATION, _) => next.push(self.name(&id)),
+                (super::HELM_RELEASE, _)
+                    if is_excluded(self.root, super::HELM_RELEASE, &id.namespace, &id.name) => {}
                 (super::HELM_RELEASE, Some((owner, Some(chart)))) => {
                     add(owner, RequiredState::Object(chart.clone()))
                 }
@@ -85,8 +103,11 @@ impl Order<'_> {
     /// Returns what the direct and indirect dependencies of an application must reach.
     fn states(&self, name: &str) -> Result<States, Finding> {
         let (definition, mut states) = (&self.tree[name].definition, States::new());
-        let mut direct = items(&definition["spec"]["dependsOn"]).map(|it| Id::referenced(it, definition));
-        if let Some(id) = direct.find(|it| !self.tree.contains_key(&it.application(self.root))) {
+        if let Some(id) = self
+            .direct(definition)
+            .iter()
+            .find(|it| !self.tree.contains_key(&self.name(it)))
+        {
             return Err(format!("no application defines Kustomization {id}").at(FIELD));
         }
         let mut pending = Vec::from_iter(
@@ -111,6 +132,7 @@ impl Order<'_> {
                 entry.insert(from);
             }
         }
+        states.retain(|it| !self.is_excluded(&it.0));
         Ok(states)
     }
 

@@ -32,11 +32,7 @@ fn identify(
     let (mut release, namespace) = Release::named_by(definition);
     release.service_account = permissions::account(definition, flags).map(|it| it.name);
     check(definition, &release, namespace)?;
-    let mut chart = json!({
-        "apiVersion": HELM_CHARTS.api_version(), "kind": HELM_CHARTS.kind,
-        "metadata": {"namespace": meta::namespace(root), "name": releases::chart_name(namespace, &release.name)},
-        "spec": {"targetNamespace": namespace},
-    });
+    let mut chart = empty_chart(&release, namespace, root);
     if is_kept {
         meta::set_annotation(&mut chart, KEEP, "true");
     }
@@ -102,6 +98,24 @@ pub(super) fn stopped(
     Ok(part)
 }
 
+/// Returns the part of a release that the root excludes. One that was delivered before stays installed.
+pub(super) fn excluded(definition: &Value, root: &Value) -> Part {
+    let (release, namespace) = Release::named_by(definition);
+    Part {
+        skipped: vec![empty_chart(&release, namespace, root).into()],
+        warnings: vec![format!("{HELM_RELEASE} {} is excluded", Id::of(definition))],
+        ..Part::default()
+    }
+}
+
+fn empty_chart(release: &Release, namespace: &str, root: &Value) -> Value {
+    json!({
+        "apiVersion": HELM_CHARTS.api_version(), "kind": HELM_CHARTS.kind,
+        "metadata": {"namespace": meta::namespace(root), "name": releases::chart_name(namespace, &release.name)},
+        "spec": {"targetNamespace": namespace},
+    })
+}
+
 fn check(definition: &Value, release: &Release, namespace: &str) -> Result<(), Finding> {
     for (mark, value) in [
         ("reconcile", "disabled"),
@@ -140,11 +154,15 @@ fn check(definition: &Value, release: &Release, namespace: &str) -> Result<(), F
     Ok(())
 }
 
-/// Returns the direct dependencies, except those that install Flux and so are not delivered.
+/// Returns the direct dependencies, except those that are not delivered because they install Flux or are excluded.
 fn dependencies(definition: &Value, scope: &Scope<'_>) -> Result<Vec<[String; 2]>, Stop> {
-    let direct = |holder: &Value| {
-        Vec::from_iter(items(&holder["spec"]["dependsOn"]).map(|it| Id::referenced(it, holder)))
-    };
+    let direct =
+        |holder: &Value| {
+            let all = items(&holder["spec"]["dependsOn"]).map(|it| Id::referenced(it, holder));
+            Vec::from_iter(all.filter(|it| {
+                !fleet_api::roots::is_excluded(scope.root, HELM_RELEASE, &it.namespace, &it.name)
+            }))
+        };
     let (own, mut seen, mut all) = (Id::of(definition), BTreeSet::new(), Vec::new());
     for id in direct(definition) {
         let found = scope.object(HELM_RELEASE, &id)?;

@@ -152,6 +152,7 @@ fn remote(object: &Value, reference: String, scope: &Scope<'_>) -> Result<Reposi
         secrets,
         insecure: spec["insecure"] == true,
         source_repos: None,
+        project: String::new(),
     })
 }
 

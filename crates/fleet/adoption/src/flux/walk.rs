@@ -1,5 +1,6 @@
 //! Goes through the Kustomizations of one directory of a root, to any depth.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,12 +17,12 @@ use super::kustomization::RootKeys;
 use super::manifests::{self, Manifests, is_kept};
 use super::order::{Order, Releases};
 use super::permissions::account;
-use super::{KUSTOMIZATION, fields, group, installation, is_definition, kustomization, release};
+use super::{KUSTOMIZATION, context, fields, group, installation, is_definition, kustomization, release};
 use crate::application::MAX_DEPTH;
 use crate::scope::{Memo, Scope, Stop};
 use crate::{
-    Application, Built, Content, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner, Object,
-    Part, Tree,
+    Application, Built, Content, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner,
+    Lookups, Object, Part, Tree,
 };
 
 /// The limit on one directory.
@@ -34,6 +35,7 @@ pub struct Translator {
     releases: Memo<Arc<Part>>,
     /// The results of [`fields::check`].
     checked: BTreeMap<Fingerprint, Findings>,
+    lookups: BTreeSet<Arc<Lookups>>,
     interner: Interner,
 }
 
@@ -57,6 +59,8 @@ struct Walk<'a> {
     inventory: Inventory,
     /// Whether nothing more is going to be delivered, so that values may come from the hub.
     uses_copies: bool,
+    /// Of each application.
+    lookups: BTreeMap<String, Lookups>,
     tree: Tree,
     queue: Vec<Found>,
     count: usize,
@@ -165,12 +169,13 @@ impl Translator {
             flags,
             inventory: Inventory::default(),
             uses_copies: false,
+            lookups: BTreeMap::new(),
             tree: Tree::new(),
             queue: vec![first(&built, directory)?],
             count: 0,
         };
         walk.inventory
-            .add(&inventory::entries(built.objects.iter()), None);
+            .add(&inventory::entries(built.objects.iter()), None, "");
         walk.add_kustomizations();
         let releases = walk.add_releases();
         walk.check_flags()?;
@@ -181,7 +186,7 @@ impl Translator {
     pub fn sweep(&mut self) {
         self.manifests.sweep();
         self.releases.sweep();
-        (self.checked, self.interner) = Default::default();
+        (self.checked, self.lookups, self.interner) = Default::default();
     }
 
     fn check(&mut self, definition: &Object) -> Findings {
@@ -193,8 +198,14 @@ impl Translator {
 }
 
 impl Walk<'_> {
-    fn with_scope<T>(&mut self, translate: impl FnOnce(&mut Translator, &FluxFlags, &Scope<'_>) -> T) -> T {
+    fn with_scope<T>(
+        &mut self,
+        application: &str,
+        translate: impl FnOnce(&mut Translator, &FluxFlags, &Scope<'_>) -> T,
+    ) -> T {
+        let lookups = RefCell::new(self.lookups.entry(application.to_owned()).or_default());
         let delivered = |kind: &str, id: &Id| {
+            lookups.borrow_mut().insert((kind.to_owned(), id.clone()));
             self.inventory
                 .find(kind, id)
                 .or_else(|| self.inputs.copy(kind, id).filter(|_| self.uses_copies))
@@ -256,6 +267,11 @@ impl Walk<'_> {
     ) -> Result<Arc<Manifests>, Stop> {
         self.check_creator(parent.as_deref(), definition)
             .map_err(|it| Stop::Missing(it.into()))?;
+        let name = Id::of(definition).application(meta::name(self.root));
+        if let Some(lookups) = self.inputs.skipped(&name) {
+            self.lookups.insert(name, lookups.clone());
+            return Ok(Arc::default());
+        }
         let is_tenant = |it: Option<Id>| it.is_some_and(|it| self.inventory.permissions.is_tenant(&it));
         let root_keys = if is_tenant(parent.as_deref().and_then(|it| self.account_of(it))) {
             RootKeys::Nothing
@@ -265,7 +281,7 @@ impl Walk<'_> {
             RootKeys::All
         };
         let arguments = [self.settings, definition.fingerprint, Fingerprint::of(&root_keys)];
-        self.with_scope(|it, flags, scope| {
+        self.with_scope(&name, |it, flags, scope| {
             let mut build = |scope: &Scope<'_>| {
                 it.manifests.get(&arguments, scope, || {
                     manifests::translate(definition, root_keys, flags, scope, &mut it.interner)
@@ -337,7 +353,7 @@ impl Walk<'_> {
 
         if application.is_read && application.suspended_by.is_none() {
             application.defines = current.as_ref().map(|it| it.defines());
-        } else if !is_pending {
+        } else if !is_pending && !application.is_excluded {
             applied = self.build(&found, Some((&name, current.clone()))).ok();
         }
         if let Some(manifests) = applied.as_ref().or(current.as_ref()) {
@@ -345,7 +361,7 @@ impl Walk<'_> {
                 self.inventory = Inventory::default();
             }
             if application.is_read || applied.is_some() {
-                self.inventory.add(&manifests.entries, creator.as_ref());
+                self.inventory.add(&manifests.entries, creator.as_ref(), &name);
             }
             self.count += manifests.part.definitions.len();
             let children = manifests
@@ -428,6 +444,8 @@ impl Walk<'_> {
                 .filter(|_| !is_applied)
                 .and_then(|it| it.suspended_by.clone())
                 .or_else(|| is_suspended(definition).then(|| Feed::from_object(definition).to_string())),
+            is_excluded: parent.is_some_and(|it| it.is_excluded)
+                || crate::is_excluded(self.root, name, definition),
             ..Application::new(definition.clone(), position.clone())
         }
     }
@@ -474,6 +492,11 @@ impl Walk<'_> {
                 ..Part::default()
             };
             return (Some(part.into()), Findings::default());
+        } else if crate::is_excluded(self.root, "", definition) {
+            return (
+                Some(release::excluded(definition, self.root).into()),
+                Findings::default(),
+            );
         }
         let (is_kept, mut problems) = (
             is_kept(&self.tree[application].definition, definition),
@@ -483,7 +506,7 @@ impl Walk<'_> {
         let translated = if definition["spec"]["suspend"] == true {
             None
         } else {
-            Some(self.with_scope(|it, flags, scope| {
+            Some(self.with_scope(application, |it, flags, scope| {
                 it.releases.get(&arguments, scope, || {
                     Ok(release::translate(definition, is_kept, flags, scope)?.finish(&mut it.interner))
                 })
@@ -539,7 +562,7 @@ impl Walk<'_> {
 
     fn finish(mut self, releases: &Releases) -> Tree {
         let order = Order {
-            root: meta::name(self.root),
+            root: self.root,
             tree: &self.tree,
             releases,
         };
@@ -551,6 +574,12 @@ impl Walk<'_> {
             }
             application.content.finish();
         }
+        context::add(
+            &mut self.tree,
+            &self.inventory,
+            self.lookups,
+            &mut self.translator.lookups,
+        );
         self.tree
     }
 }

@@ -176,7 +176,7 @@ impl HubConnector for Connector {
                 let service = service.clone();
                 let is_conflict = line.contains("/managedclusters/edge-7/status")
                     && conflicts
-                        .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1))
+                        .try_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1))
                         .is_ok();
                 let issues_tokens = issues_tokens.load(Ordering::SeqCst);
                 let now = env.now().as_second();

@@ -392,7 +392,7 @@ impl<'a> Application<'a> {
         // so its users are not read from an informer.
         let (hub, own) = (
             &self.hub,
-            Some(&self.name).filter(|_| !dropped.iter().any(Feed::is_chart)),
+            (!dropped.iter().any(Feed::is_chart)).then_some(&self.name),
         );
         let all = applied::subscriptions(hub, own).await?;
         let discovery = hub
@@ -421,10 +421,13 @@ impl<'a> Application<'a> {
         if is_owned {
             let period = retention::period(self.source);
             // Admission protects a Subscription that has this annotation.
-            let (name, patch) = (
+            let (name, mut patch) = (
                 &self.name,
                 json!({"metadata": {"annotations": {MANAGED: null, SOURCE_PERIOD: period}}}),
             );
+            if fleet_api::sources::Source::view(self.source).is_excluded() {
+                meta::set_annotation(&mut patch, KEEP, "true");
+            }
             let released = self
                 .hub
                 .client

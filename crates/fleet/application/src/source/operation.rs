@@ -10,7 +10,7 @@ use fleet_client::resolve::ObjectRef;
 use fleet_client::{Hub, Lister as _, SubscriptionName};
 use jiff::Timestamp;
 use k8s_client::{FieldValidation, Patch};
-use machinery::json::entries;
+use machinery::json::{entries, strings};
 use machinery::meta;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
@@ -30,7 +30,8 @@ pub enum Operation {
         /// `None` for a Source with `target: hub`.
         to: Option<ClusterSelector>,
     },
-    /// Sets these fields of the `spec`, except the nulls. Its `remotes` are added to the Source's, and its `rollout` replaces that.
+    /// Sets these fields of the `spec`, except the nulls. Its `remotes` and `exclude` are added to the Source's, the entries
+    /// of its `include` leave `exclude`, and its `rollout` replaces that.
     Set(Value),
     Sync {
         force: bool,
@@ -85,7 +86,8 @@ pub async fn of_same_team(hub: &Hub, source: &Value) -> Result<Vec<Arc<Value>>, 
 
 /// The fields that [`Operation::Add`] changes in an existing Source, so that a refused command can be repeated with the flag
 /// that it lacked.
-const BUILD_FIELDS: [&str; 9] = [
+const BUILD_FIELDS: [&str; 10] = [
+    "exclude",
     "argocd",
     "valuesFiles",
     "remotes",
@@ -140,7 +142,7 @@ pub async fn change(
                         .all(|(key, it)| BUILD_FIELDS.contains(&&**key) || live["spec"][key] == *it)
             };
             match live().await.ok().filter(is_repeated) {
-                Some(live) => (set_patch(&live, &spec), "configured"),
+                Some(live) => (set_patch(&live, &spec).map_err(invalid)?, "configured"),
                 None => (source, "created"),
             }
         }
@@ -149,7 +151,7 @@ pub async fn change(
             if let Some(root) = Source::view(&source).root() {
                 return Err(invalid(format!("it has the settings of its root; set them on {root}")).into());
             }
-            let patch = set_patch(&source, &spec);
+            let patch = set_patch(&source, &spec).map_err(invalid)?;
             merge_patch(&mut source, &patch);
             hub::validate(&Value::Null, &source).map_err(invalid)?;
             if let Some(parent) = meta::annotation(&source, sources::PARENT) {
@@ -197,19 +199,29 @@ pub async fn change(
 }
 
 /// Returns the merge patch of [`Operation::Set`].
-fn set_patch(live: &Value, spec: &Value) -> Value {
+fn set_patch(live: &Value, spec: &Value) -> Result<Value, String> {
     let mut patch = json!({});
     merge_patch(&mut patch, &json!({"spec": spec}));
     let [old, new] = [live, &patch].map(|it| Source::view(it).spec().rollout());
     if new.is_object() {
         patch["spec"]["rollout"] = machinery::patch::merge_diff(old, new);
     }
-    let [old, new] = [live, &patch].map(|it| Vec::from_iter(Source::view(it).spec().remotes().iter()));
-    if !new.is_empty() {
-        let added = new.iter().filter(|it| !old.contains(it));
-        patch["spec"]["remotes"] = old.iter().chain(added).copied().collect();
+    merge_patch(&mut patch, &json!({"spec": {"include": null}}));
+    for (field, removed) in [("remotes", &Value::Null), ("exclude", &spec["include"])] {
+        let [mut all, added, removed] =
+            [&live["spec"][field], &spec[field], removed].map(|it| Vec::from_iter(strings(it)));
+        if let Some(unknown) = removed.iter().find(|it| !all.contains(it)) {
+            return Err(format!(
+                "--include {unknown}: spec.exclude has only {}",
+                json!(all)
+            ));
+        } else if !added.is_empty() || !removed.is_empty() {
+            all.extend(Vec::from_iter(added.into_iter().filter(|it| !all.contains(it))));
+            all.retain(|it| !removed.contains(it));
+            patch["spec"][field] = json!(Some(all).filter(|it| !it.is_empty()));
+        }
     }
-    patch
+    Ok(patch)
 }
 
 /// Returns whether the controllers have acted on a Source's spec, and on its last request.

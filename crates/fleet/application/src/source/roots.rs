@@ -130,7 +130,7 @@ pub(super) async fn change_gates(hub: &Hub, root: &Value) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the applications that are deleted with a Source. Refuses an application that its root delivers.
+/// Returns the applications whose objects are deleted with a Source. Refuses an application that its root delivers.
 pub(crate) async fn deleted_with(hub: &Hub, source: &Value) -> Result<Vec<Arc<Value>>, Error> {
     let is_held = conditions::condition(source, SYNCED).is_some_and(|it| it["reason"] == "Held");
     match Source::view(source).root() {
@@ -140,7 +140,11 @@ pub(crate) async fn deleted_with(hub: &Hub, source: &Value) -> Result<Vec<Arc<Va
                 format!("its root {root} would create it again; remove its definition from the repository"),
             ))
         }
-        None if Source::view(source).is_root() => applications(hub, source).await,
+        None if Source::view(source).is_root() => {
+            let mut all = applications(hub, source).await?;
+            all.retain(|it| !Source::view(it).is_excluded());
+            Ok(all)
+        }
         Some(_) | None => Ok(Vec::new()),
     }
 }

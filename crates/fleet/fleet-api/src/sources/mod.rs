@@ -37,6 +37,8 @@ pub const SYNCED: &str = "Synced";
 pub const REPORTED: &str = "Reported";
 /// Reason of [`SYNCED`].
 pub const SUSPENDED: &str = "Suspended";
+/// Reason of [`SYNCED`]: the application is in its root's `spec.exclude`.
+pub const EXCLUDED: &str = "Excluded";
 /// Reason of [`SYNCED`]: the application was edited or rolled back on the hub.
 pub const MODIFIED: &str = "Modified";
 
@@ -219,7 +221,10 @@ fn check_root_fields(source: SourceView<'_>) -> Result<(), String> {
             "has no effect with spec.format: flux",
         )
     } else {
-        (&["rollout", "flux", "argocd", "valuesFiles"], "needs spec.format")
+        (
+            &["rollout", "flux", "argocd", "valuesFiles", "exclude"],
+            "needs spec.format",
+        )
     };
     if source.is_root() && source.targets_hub() {
         return Err("spec.target: \"hub\": a root delivers to clusters".to_owned());
@@ -227,6 +232,10 @@ fn check_root_fields(source: SourceView<'_>) -> Result<(), String> {
         && let Err(problem) = names::is_dns1123_label(machinery::meta::name(source.json()))
     {
         return Err(format!("metadata.name of a root: {problem}"));
+    }
+    for (index, entry) in source.spec().exclude().iter().enumerate() {
+        crate::roots::Exclusion::parse(entry)
+            .map_err(|it| format!("spec.exclude[{index}]: {entry:?}: {it}"))?;
     }
     let found = fields
         .iter()

@@ -132,6 +132,10 @@ pub struct SourceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "rollout_schema")]
     pub rollout: Option<serde_json::Value>,
+    /// For a root: the definitions that it leaves alone, as `NAME`, `NAMESPACE/NAME` or `KIND/NAMESPACE/NAME`, or by the names of
+    /// their Sources. Their objects are neither updated nor deleted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
     /// Set by a root on its applications.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Definition>,
@@ -269,6 +273,11 @@ impl<'a> SourceView<'a> {
     /// Returns the name of the root whose application it is.
     pub fn root(self) -> Option<&'a str> {
         Some(self.spec().definition().root()).filter(|it| !it.is_empty())
+    }
+
+    /// Returns whether its root has excluded this application from any cluster.
+    pub fn is_excluded(self) -> bool {
+        machinery::meta::annotation(self.json(), crate::roots::IS_EXCLUDED).is_some()
     }
 
     /// Returns whether it applies other Sources, and so has no Subscription.

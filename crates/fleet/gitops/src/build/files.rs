@@ -424,6 +424,28 @@ impl Files {
             .collect()
     }
 
+    /// Returns the files and directories of the commit in which an edit may change what was read. `directory` stands for all in it.
+    /// A `.sourceignore` is left out, because it may concern every build.
+    pub(crate) fn watched_paths(&self, directory: &str) -> BTreeSet<String> {
+        let log = self.log.locked();
+        let is_directory = |path| {
+            matches!(
+                self.tree.as_ref().and_then(|it| it.get(path)),
+                Some(Entry::Directory(_))
+            )
+        };
+        let read = log.all.iter().filter(|(path, extent)| match extent {
+            Extent::Type => !is_directory(path) && !path.ends_with(IGNORE_FILE),
+            Extent::Content => !path.ends_with(IGNORE_FILE),
+            Extent::Definitions | Extent::IgnorePatterns => false,
+        });
+        let name = |path: &Path| match directory {
+            _ if !directory.is_empty() && path.starts_with(directory) => directory.to_owned(),
+            _ => path.to_string_lossy().into_owned(),
+        };
+        read.map(|it| name(&it.0)).collect()
+    }
+
     /// Fails if a submodule that the build has looked into could not be fetched.
     pub(crate) fn check_complete(&self) -> Result<(), Finding> {
         self.log.locked().unreachable.clone().map_or(Ok(()), Err)

@@ -13,7 +13,7 @@ use super::is_manifest;
 use super::kustomize::{self, Stage};
 use super::pack::CHART_FILE;
 
-pub(super) const IGNORE_FILE: &str = ".sourceignore";
+pub(crate) const IGNORE_FILE: &str = ".sourceignore";
 /// In a chart that is a Source's directory, the file with its Overrides and Rollout.
 pub(crate) const SETTINGS_FILE: &str = "tombolo.yaml";
 /// The warning about such a file anywhere else.

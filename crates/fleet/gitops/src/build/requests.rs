@@ -48,8 +48,8 @@ pub(crate) async fn build(
     context: &Context,
     previous: Option<&Outcome>,
 ) -> Result<Outcome, Findings> {
-    let artifact = request.artifact.clone();
-    let opened = tool::blocking(move || Opened::new(&artifact, &own)).await?;
+    let (artifact, shared) = (request.artifact.clone(), own.clone());
+    let opened = tool::blocking(move || Opened::new(&artifact, &shared)).await?;
     let (mut repo, mut keys) = (opened.files.clone(), None);
     repo.remotes = repo.remotes.with_own_record();
     if let Output::Kustomization { decryption, .. } = &request.output {
@@ -102,6 +102,7 @@ pub(crate) async fn build(
         .filter(|it| it.0.is_empty())
         .map(|it| it.1)
         .collect();
+    built.paths = own.watched_paths(&request.path);
     built.remotes = [context.remotes.resolved().describe(), remotes.describe()].concat();
     built.has_remote_base = remotes.has_repository();
     Ok(Outcome {

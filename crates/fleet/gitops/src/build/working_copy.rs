@@ -16,10 +16,13 @@ use serde_json::Value;
 
 use super::files::Files;
 use super::{Context, Findings, Settings, TIMEOUT, build_from, with_downloads};
+use crate::dry_run::{Expansions, read_live};
 use crate::fetch::credentials::Credentials;
 use crate::fetch::github::Tokens;
+use crate::fetch::refs::is_commit_id;
 use crate::plan::siblings::SourceInfo;
 use crate::remotes::{Attempt, Remotes};
+use crate::roots::{Applications, Copies, untouched};
 use crate::{Keys, secrets, tool};
 
 /// Reads a working copy as a Source reads a revision. `directory` is the repository's root, or the Source's path in it.
@@ -36,7 +39,7 @@ pub async fn render_checkout(
     Ok(built?.directory)
 }
 
-/// Like [`render_checkout`], for a root.
+/// Like [`render_checkout`], for a root. It [skips](Applications::is_skipped) the applications that cannot differ from the hub's.
 ///
 /// # Errors
 /// If its path names no directory, or the hub cannot be read.
@@ -45,37 +48,84 @@ pub async fn expand_checkout(
     root: &Value,
     directory: &Path,
     context: &Context,
-) -> Result<crate::roots::Applications, Findings> {
-    let reference = Source::view(root).status().revision().resolved_ref();
-    crate::dry_run::expand(
-        hub,
-        root,
-        &crate::Target::new(reference, ""),
+) -> Result<Applications, Findings> {
+    let (revision, repo) = (
+        Source::view(root).status().revision(),
         files(root, directory, context).await?,
-        context,
-        &crate::roots::Copies::read(&hub.client, root).await?,
-        crate::ManualParents::AsRecorded,
+    );
+    let (live, copies) = (
+        read_live(hub, root).await?,
+        Copies::read(&hub.client, root).await?,
+    );
+    let edited = edited_since(&repo.root, revision.id()).await;
+    let mut skipped = edited.map(|it| untouched(root, &live, &it)).unwrap_or_default();
+    let (mut expansions, target) = (
+        Expansions::new(root, &live, context, &copies, crate::ManualParents::AsRecorded),
+        crate::Target::new(revision.resolved_ref(), ""),
+    );
+    loop {
+        let count = skipped.len();
+        let all = expansions.next(&target, repo.clone(), skipped).await?;
+        skipped = all.still_skipped(&live);
+        if skipped.len() == count {
+            return Ok(all);
+        }
+    }
+}
+
+async fn git(checkout: &Path, arguments: &[&str]) -> Result<String, String> {
+    let options = [
+        "-c",
+        "safe.directory=*",
+        "-c",
+        "core.fsmonitor=",
+        "--no-optional-locks",
+        "-C",
+        &checkout.to_string_lossy(),
+    ];
+    tool::run(
+        &tool::workspace()?,
+        "git",
+        &[&options[..], arguments].concat(),
+        TIMEOUT,
     )
     .await
+}
+
+/// Returns the files in which a checkout differs from a commit, if it has that commit.
+async fn edited_since(checkout: &Path, commit: &str) -> Option<Vec<PathBuf>> {
+    if !checkout.join(".git").exists() || !is_commit_id(commit) {
+        return None;
+    }
+    let compare = [
+        "diff",
+        "--name-only",
+        "-z",
+        "--no-renames",
+        "--no-ext-diff",
+        "--ignore-submodules=none",
+        commit,
+        "--",
+    ];
+    let (changed, added) = (
+        git(checkout, &compare).await.ok()?,
+        git(checkout, &["ls-files", "-oz", "--exclude-standard"])
+            .await
+            .ok()?,
+    );
+    Some(
+        (changed + &added)
+            .split_terminator('\0')
+            .map(PathBuf::from)
+            .collect(),
+    )
 }
 
 async fn files(source: &Value, directory: &Path, context: &Context) -> Result<Files, String> {
     let root = &checkout_root(source, directory)?;
     let mut ignored = String::new();
     if root.join(".git").exists() {
-        let arguments = [
-            "-c",
-            "safe.directory=*",
-            "-c",
-            "core.fsmonitor=",
-            "-C",
-            &root.to_string_lossy(),
-            "ls-files",
-            "-oiz",
-            "--directory",
-            "--exclude-standard",
-        ];
-        ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
+        ignored = git(root, &["ls-files", "-oiz", "--directory", "--exclude-standard"]).await?;
     }
     let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
     let mut repo = Files::on_disk(root, ignored);

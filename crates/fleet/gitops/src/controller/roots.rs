@@ -43,7 +43,7 @@ impl Published {
                     &it.holds,
                     &it.partial_holds,
                     &it.source,
-                    &it.suspended_by,
+                    (&it.suspended_by, it.is_excluded),
                 )
             });
             (

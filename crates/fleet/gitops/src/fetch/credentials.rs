@@ -8,7 +8,7 @@ use helm_plan::docker;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 15] = [
     "username",
     "password",
     "bearerToken",
@@ -21,6 +21,7 @@ const KEYS: [&str; 14] = [
     ".dockerconfigjson",
     "githubAppID",
     "githubAppInstallationID",
+    "githubAppInstallationOwner",
     "githubAppPrivateKey",
     "githubAppBaseURL",
 ];
@@ -50,6 +51,11 @@ pub(crate) struct Credentials(BTreeMap<&'static str, String>);
 
 impl Credentials {
     pub(crate) fn from_secret(secret: &Value) -> Result<Self, String> {
+        Self::read(secret)?.ok_or_else(|| format!("it has none of the keys {}", KEYS.join(", ")))
+    }
+
+    /// Returns `None` if a Secret has no credentials.
+    pub(crate) fn read(secret: &Value) -> Result<Option<Self>, String> {
         let mut values = BTreeMap::new();
         for key in KEYS {
             let alias = ARGOCD_KEYS.iter().find(|it| it.0 == key).map(|it| it.1);
@@ -73,10 +79,11 @@ impl Credentials {
                 .unwrap_or(text);
             values.extend((!text.is_empty()).then_some((key, text)));
         }
-        if values.is_empty() {
-            return Err(format!("it has none of the keys {}", KEYS.join(", ")));
-        }
-        Ok(Self(values))
+        Ok((!values.is_empty()).then_some(Self(values)))
+    }
+
+    pub(crate) fn set_default(&mut self, key: &'static str, value: &str) {
+        self.0.entry(key).or_insert_with(|| value.to_owned());
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&str> {

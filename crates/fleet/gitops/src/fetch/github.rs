@@ -47,23 +47,52 @@ fn sign(app: &str, pem: &str, now: Timestamp) -> Option<String> {
     Some(format!("{message}.{}", BASE64URL_NOPAD.encode(&signature)))
 }
 
+/// Returns the ID of the App's installation in an organization, or for a user.
+async fn find_installation(
+    client: &reqwest::Client,
+    api: &str,
+    owner: &str,
+    token: &str,
+) -> Result<u64, String> {
+    if !owner
+        .chars()
+        .all(|it| it.is_ascii_alphanumeric() || "-_".contains(it))
+    {
+        return Err(format!(
+            "key githubAppInstallationOwner: {owner:?} is not an organization or user"
+        ));
+    }
+    for kind in ["orgs", "users"] {
+        let request = client
+            .get(format!("{api}/{kind}/{owner}/installation"))
+            .bearer_auth(token);
+        let response = request
+            .send()
+            .await
+            .map_err(|it| format!("cannot find the GitHub App's installation: {}", Chain(&it)))?;
+        let answer: Value =
+            serde_json::from_slice(&helm::registry::body(response).await?).unwrap_or_default();
+        if let Some(id) = answer["id"].as_u64() {
+            return Ok(id);
+        }
+    }
+    Err(format!("GitHub knows no installation of the App for {owner}"))
+}
+
 async fn request_token(
     credentials: &Credentials,
     scope: Scope,
     insecure: bool,
     now: Timestamp,
 ) -> Result<String, String> {
+    let owner = credentials.get("githubAppInstallationOwner").map(str::trim);
     let [app, installation, key] = KEYS.map(|key| {
         credentials
             .get(key)
             .map(str::trim)
             .ok_or_else(|| format!("a GitHub App needs the key {key}"))
     });
-    let (app, installation) = (app?, installation?);
-    let installation: u64 = installation
-        .parse()
-        .map_err(|_| format!("key {}: {installation:?} is not a number", KEYS[1]))?;
-    let token = sign(app, key?, now).ok_or_else(|| format!("key {} is not an RSA key in PEM", KEYS[2]))?;
+    let token = sign(app?, key?, now).ok_or_else(|| format!("key {} is not an RSA key in PEM", KEYS[2]))?;
     let api = credentials
         .get("githubAppBaseURL")
         .unwrap_or(DEFAULT_API)
@@ -85,10 +114,15 @@ async fn request_token(
             json!({"statuses": "write"}),
         ),
     };
-    let request = client
-        .build()
-        .map_err(failed)?
-        .post(format!("{api}/app/installations/{installation}/access_tokens"));
+    let client = client.build().map_err(failed)?;
+    let installation: u64 = match (installation, owner) {
+        (Err(_), Some(owner)) => find_installation(&client, api, owner, &token).await?,
+        (Err(problem), None) => return Err(format!("{problem} or githubAppInstallationOwner")),
+        (Ok(id), _) => id
+            .parse()
+            .map_err(|_| format!("key {}: {id:?} is not a number", KEYS[1]))?,
+    };
+    let request = client.post(format!("{api}/app/installations/{installation}/access_tokens"));
     let body = json!({"permissions": permissions}).to_string();
     let request = request
         .bearer_auth(token)

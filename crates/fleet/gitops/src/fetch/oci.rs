@@ -20,7 +20,23 @@ fn failed(error: impl std::error::Error + 'static) -> String {
 }
 
 pub(crate) fn http_builder(credentials: &Credentials) -> Result<reqwest::ClientBuilder, String> {
-    registry::http_builder(credentials.ca().map(str::as_bytes))
+    let builder = registry::http_builder(credentials.ca().map(str::as_bytes))?;
+    let Some((certificate, key)) = credentials.get("tls.crt").zip(credentials.get("tls.key")) else {
+        return Ok(builder);
+    };
+    let identity = reqwest::Identity::from_pem(format!("{certificate}\n{key}\n").as_bytes());
+    Ok(builder
+        .identity(identity.map_err(|_| "tls.crt and tls.key are not a certificate and its key in PEM")?))
+}
+
+/// Says what a registry may have missed. `oci_client` cannot present a client certificate.
+fn explain(remote: &Remote<'_>, error: String) -> String {
+    match remote.credentials.get("tls.crt") {
+        Some(_) => {
+            format!("{error}; a client certificate is not sent for OCI artifacts, so use a password or token")
+        }
+        None => error,
+    }
 }
 
 fn repository<'a>(remote: &'a Remote<'_>) -> Repository<'a> {
@@ -51,7 +67,7 @@ pub(crate) async fn list(remote: &Remote<'_>) -> Result<Refs, String> {
         remote.spec.reference
     };
     if refs::is_range(version) {
-        tags = repository.tags(&client).await?;
+        tags = repository.tags(&client).await.map_err(|it| explain(remote, it))?;
         if !tags.contains(version) {
             version = registry::highest_tag(version, &tags)?;
         }
@@ -59,7 +75,7 @@ pub(crate) async fn list(remote: &Remote<'_>) -> Result<Refs, String> {
     let digest = client
         .fetch_manifest_digest(&repository.reference(version)?, &repository.auth)
         .await
-        .map_err(failed)?;
+        .map_err(|it| explain(remote, failed(it)))?;
     let target = if version.contains(':') {
         Target::new("", version)
     } else {

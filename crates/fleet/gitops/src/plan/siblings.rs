@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleet_api::sources::{FETCH, MODIFIED, Pending, SUSPENDED, SYNCED, Source};
+use fleet_api::sources::{EXCLUDED, FETCH, MODIFIED, Pending, SUSPENDED, SYNCED, Source};
 use machinery::{conditions, meta};
 use serde_json::Value;
 
@@ -73,7 +73,7 @@ impl SourceInfo {
             applied: Target::new(revision.resolved_ref(), revision.id()),
             rendered_digest: revision.rendered_digest().to_owned(),
             progress: if view.spec().suspend() == Some(true)
-                || view.root().is_some() && synced["reason"] == SUSPENDED
+                || view.root().is_some() && (synced["reason"] == SUSPENDED || synced["reason"] == EXCLUDED)
             {
                 Progress::Suspended
             } else if synced["reason"] == MODIFIED {

@@ -26,6 +26,7 @@ const MAX_PROBLEMS: usize = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
     Suspended,
+    Excluded,
     InvalidSpec,
     InvalidSecret,
     NamespaceFrozen,

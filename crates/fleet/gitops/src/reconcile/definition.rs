@@ -31,6 +31,10 @@ impl Pass<'_> {
             .ok_or(Stop::Busy)?;
         if !all.is_final(&self.key.name) {
             return Err(Stop::Busy);
+        } else if planned.is_excluded {
+            return Err(Stop::Blocked(Reason::Excluded.with(
+                "its root's spec.exclude has it or a parent, so its objects are neither updated nor deleted",
+            )));
         } else if let Some(definition) = &planned.suspended_by {
             return Err(Stop::Blocked(
                 Reason::Suspended.with(format!("{definition} is suspended")),

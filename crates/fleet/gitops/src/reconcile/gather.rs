@@ -330,6 +330,12 @@ impl Reconciler {
         read.await.map_err(|it| Reason::InvalidSecret.with(it))
     }
 
+    pub(super) async fn repository_credentials(&self, source: &Value) -> Result<Credentials, Unsynced> {
+        let (context, own) = (&self.context, self.credentials(source).await?);
+        let read = secrets::for_repository(context.client(), source, own, &self.github, context.env().now());
+        read.await.map_err(|it| Reason::InvalidSecret.with(it))
+    }
+
     /// The helpers act as the controllers, so only Sources outside Teams get them.
     pub(crate) fn credential_helpers(&self, source: &Value) -> Option<Helm> {
         matches!(self.owner(source), Ok(Owner::Admin)).then(|| self.backend.helm())

@@ -255,7 +255,7 @@ impl<'a> Pass<'a> {
         self.end_drops_without_siblings().await?;
         let remote = Remote {
             spec,
-            credentials: &reconciler.credentials(self.source).await?,
+            credentials: &reconciler.repository_credentials(self.source).await?,
         };
         self.read_secrets().await?;
         let requested = reconciler.with_signals(self.key, |it| it.requested);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use adoption::Fingerprint;
 use application::DryRunMode;
 use fleet_api::kstatus::Health;
-use fleet_api::sources::{SOURCES, SYNCED, Source, SourceFormat};
+use fleet_api::sources::{EXCLUDED, SOURCES, SYNCED, Source, SourceFormat};
 use k8s_client::ObjectKey;
 use k8s_client::controller::Action;
 use machinery::{conditions, meta};
@@ -22,7 +22,7 @@ use crate::fetch::refs::Target;
 use crate::plan::AppliedCommit;
 use crate::plan::status::{self, Reason};
 use crate::remotes::Attempt;
-use crate::roots::{Applications, Copies, Expander, Expansion, Live, Records};
+use crate::roots::{Applications, Copies, Expander, Expansion, Live, Planned, Records};
 
 /// One reading of a root's commit, copies and remotes. It lasts until the next commit, request or interval.
 struct Round {
@@ -227,6 +227,11 @@ impl Pass<'_> {
                 .as_ref()
                 .and_then(|it| it.applications.findings().missing_remotes()),
         );
+        revision.warnings.extend(
+            published
+                .iter()
+                .flat_map(|it| it.applications.unused_exclusions()),
+        );
         (self.state.applied, self.state.is_pruned) = (Some(revision), true);
         match published.filter(|it| !it.applications.problems.is_empty()) {
             Some(it) => Err(Stop::Blocked(
@@ -254,27 +259,45 @@ impl Pass<'_> {
     pub(super) fn summary(&self) -> Option<(Health, Value)> {
         let published = self.reconciler.published(self.key)?;
         let (all, target) = (&published.applications, &published.download.checkout.target);
-        let planned = all.planned.iter().map(|(name, planned)| {
-            let has_reported = |it: &Arc<Value>| {
-                let revision = Source::view(it).status().revision();
-                conditions::condition(it, SYNCED).is_some_and(|it| it["status"] == "False")
-                    || revision.id() == target.id
-                        && revision.rendered_digest() == planned.digest.to_string()
-                        && planned.is_written(it)
-            };
-            (
-                &**name,
-                self.reconciler
-                    .sources
-                    .get_key(&ObjectKey::from_object(&planned.source))
-                    .filter(has_reported),
-            )
-        });
+        let is_left_alone = |planned: &Planned| {
+            let live = self
+                .reconciler
+                .sources
+                .get_key(&ObjectKey::from_object(&planned.source));
+            planned.is_excluded
+                && live.is_some_and(|it| {
+                    conditions::condition(&it, SYNCED).is_some_and(|it| it["reason"] == EXCLUDED)
+                })
+        };
+        let planned = all
+            .planned
+            .iter()
+            .filter(|it| !is_left_alone(it.1))
+            .map(|(name, planned)| {
+                let has_reported = |it: &Arc<Value>| {
+                    let revision = Source::view(it).status().revision();
+                    conditions::condition(it, SYNCED).is_some_and(|it| it["status"] == "False")
+                        || revision.id() == target.id
+                            && revision.rendered_digest() == planned.digest.to_string()
+                            && planned.is_written(it)
+                };
+                (
+                    &**name,
+                    self.reconciler
+                        .sources
+                        .get_key(&ObjectKey::from_object(&planned.source))
+                        .filter(has_reported),
+                )
+            });
         let finished = all
             .finished
             .iter()
             .map(|it| (meta::name(it), meta::is_deleting(it).then(|| Arc::clone(it))));
         let finished = finished.map(|(name, it)| (name, it.filter(|it| Health::of(it) != Health::Ready)));
-        Some(status::summary(&Vec::from_iter(planned.chain(finished))))
+        let counted = Vec::from_iter(planned.chain(finished));
+        Some(match counted[..] {
+            [] if !all.planned.is_empty() => (Health::Ready, Value::Null),
+            _ => status::summary(&counted),
+        })
     }
 }

@@ -196,7 +196,7 @@ impl Scan<'_> {
             if key == *own {
                 continue;
             }
-            let is_held = !planned.holds.is_empty() || planned.suspended_by.is_some();
+            let is_held = !planned.holds.is_empty() || planned.is_stopped();
             let is_busy = reconciler.with_signals(&key, |it| {
                 it.in_flight
                     .as_ref()

@@ -4,6 +4,7 @@
 mod address;
 mod cache;
 mod charts;
+mod prefixes;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,8 @@ use serde_json::{Value, json};
 
 pub(crate) use self::address::{Address, submodule_url};
 pub(crate) use self::cache::{Attempt, Cache};
+pub(crate) use self::prefixes::Prefixes;
+pub use self::prefixes::credentials_prefix;
 use self::request::{Fetched, Request, Resource};
 use crate::fetch::credentials::Credentials;
 use crate::fetch::refs::{Target, is_abbreviation, is_commit_id};
@@ -83,6 +86,10 @@ struct Access {
     url: String,
     prefixes: Vec<Address>,
     credentials: Credentials,
+    /// They replace `credentials`, except for the Source's own repository.
+    by_prefix: Arc<Prefixes>,
+    /// The name of the AppProject that fetches.
+    project_name: String,
     insecure: bool,
     is_team: bool,
     /// The source of an Application, whose `source_repos` limit where the credentials go.
@@ -115,7 +122,7 @@ pub(crate) struct Remotes {
 
 fn unauthorized() -> Finding {
     "the server responded with 401 Unauthorized"
-        .remedy("check the Secret of spec.secretRef, which plain HTTP gets only with --insecure")
+        .remedy("check its credentials, which plain HTTP gets only with --insecure")
 }
 
 fn file_of(fetched: Fetched) -> Result<(Digest, Arc<[u8]>), Finding> {
@@ -143,6 +150,13 @@ impl Remotes {
         }
     }
 
+    /// Returns the same access with Argo CD's credentials.
+    pub(crate) fn with_prefixes(&self, prefixes: &Arc<Prefixes>) -> Self {
+        let mut remotes = self.clone();
+        Arc::make_mut(&mut remotes.access).by_prefix = Arc::clone(prefixes);
+        remotes
+    }
+
     /// Returns the same access for another build of the attempt.
     pub(crate) fn fork(&self) -> Self {
         Self {
@@ -163,7 +177,8 @@ impl Remotes {
     /// Returns the same access without credentials.
     pub(crate) fn anonymous(&self) -> Self {
         let mut remotes = self.clone();
-        Arc::make_mut(&mut remotes.access).credentials = Credentials::default();
+        let access = Arc::make_mut(&mut remotes.access);
+        (access.credentials, access.by_prefix) = Default::default();
         remotes
     }
 
@@ -192,7 +207,8 @@ impl Remotes {
     /// Returns access to the source of an Application, and to what its files name.
     pub(crate) fn of_project(&self, repository: &Repository) -> Self {
         let mut remotes = self.clone();
-        Arc::make_mut(&mut remotes.access).project = Some(repository.clone());
+        let access = Arc::make_mut(&mut remotes.access);
+        (access.project, access.project_name) = (Some(repository.clone()), repository.project.clone());
         remotes
     }
 
@@ -268,18 +284,21 @@ impl Remotes {
     }
 
     fn credentials_for(&self, address: &Address) -> Credentials {
-        if self
-            .access
-            .only_origin
-            .as_ref()
-            .is_some_and(|it| *it != address.origin)
-        {
-            Credentials::default()
-        } else if Address::parse(self.own_url()).is_ok_and(|it| it.origin == address.origin) {
-            self.access.credentials.clone()
-        } else {
-            self.access.credentials.for_other_host(&address.origin)
-        }
+        let (access, own) = (&self.access, Address::parse(self.own_url()).ok());
+        let has_own_secret = own.as_ref() == Some(address) && access.credentials != Credentials::default();
+        let credentials = match access.by_prefix.credentials(address, &access.project_name) {
+            _ if access
+                .only_origin
+                .as_ref()
+                .is_some_and(|it| *it != address.origin) =>
+            {
+                Credentials::default()
+            }
+            Some(credentials) if !has_own_secret => credentials,
+            _ if own.is_some_and(|it| it.origin == address.origin) => access.credentials.clone(),
+            Some(_) | None => access.credentials.for_other_host(&address.origin),
+        };
+        access.by_prefix.trust(address, credentials)
     }
 
     /// Returns the response at the end of the redirects.

@@ -230,6 +230,7 @@ async fn the_credentials_go_only_where_an_app_project_allows() {
             secrets: Vec::new(),
             insecure: false,
             source_repos: patterns.clone(),
+            project: String::new(),
         });
         let error = settle(&remotes, |it| it.chart(url, "web", "1.0.0"))
             .await

@@ -282,7 +282,7 @@ impl<'a> Reporter<'a> {
                 .sources
                 .get_key(&ObjectKey::from_object(&planned.source))
                 .unwrap_or_default();
-            if planned.suspended_by.is_some() || Source::view(&child).spec().suspend() == Some(true) {
+            if planned.is_stopped() || Source::view(&child).spec().suspend() == Some(true) {
                 application.suspended_children += 1;
             } else {
                 application.children.push(self.application(child));

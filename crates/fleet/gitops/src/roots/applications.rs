@@ -12,7 +12,7 @@ use fleet_api::apps::Subscription;
 use fleet_api::entry::Digest;
 use fleet_api::kstatus::Health;
 use fleet_api::rollouts::ClusterGate;
-use fleet_api::roots::{FIRST_TRANSLATION, RETENTION, ROOT, TRANSLATION, variant_path};
+use fleet_api::roots::{FIRST_TRANSLATION, IS_EXCLUDED, RETENTION, ROOT, TRANSLATION, variant_path};
 use fleet_api::sources::{Definition, SOURCES, SYNCED, Source, SourceFormat};
 use fleet_api::{drops, retention};
 use machinery::selector::LabelSelector;
@@ -20,7 +20,7 @@ use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use super::selector::narrow;
-use super::{Expansion, default_project, parents, record, releases};
+use super::{Expansion, default_project, exclusions, outline, parents, record, releases, unchanged};
 
 const DELETE_SOURCE: &str = "if that is intended, delete this Source";
 
@@ -35,6 +35,8 @@ pub struct Live {
 pub(super) enum Presence<'a> {
     Defined(&'a Application),
     Absent,
+    /// Its clusters keep what they have, whether it is defined or not.
+    Excluded,
     /// With the reason.
     Unknown(Finding),
 }
@@ -44,7 +46,7 @@ impl Presence<'_> {
         match self {
             Self::Defined(it) => it.holds.is_empty() && it.suspended_by.is_none(),
             Self::Absent => true,
-            Self::Unknown(_) => false,
+            Self::Excluded | Self::Unknown(_) => false,
         }
     }
 }
@@ -61,6 +63,8 @@ pub struct Planned {
     pub partial_holds: Findings,
     /// Set if it is suspended in all directories that have it.
     pub suspended_by: Option<String>,
+    /// Whether it is excluded in all its clusters.
+    pub is_excluded: bool,
     /// The directories of its clusters.
     pub directories: BTreeSet<String>,
     /// The applications that it requires in any of them.
@@ -73,6 +77,11 @@ impl Planned {
     /// Returns the holds of the application and of its parts.
     pub fn problems(&self) -> Findings {
         [&self.holds, &self.partial_holds].into_iter().cloned().collect()
+    }
+
+    /// Returns whether the user has stopped it in all its clusters.
+    pub fn is_stopped(&self) -> bool {
+        self.is_excluded || self.suspended_by.is_some()
     }
 
     /// Returns the digest of its build without the variants that the hub refuses.
@@ -99,6 +108,8 @@ pub struct Applications {
     pub problems: Findings,
     /// See [`default_project::definers`].
     definers: Vec<String>,
+    /// See [`exclusions::sources`].
+    excluded: BTreeSet<String>,
     pub(super) chart_owners: releases::Owners,
 }
 
@@ -154,6 +165,7 @@ impl Applications {
             planned: BTreeMap::new(),
             finished: Vec::new(),
             definers: default_project::definers(&expansion, live),
+            excluded: exclusions::sources(root, live),
             chart_owners: releases::owners(live),
             problems,
         };
@@ -194,7 +206,20 @@ impl Applications {
         let Some(Ok(tree)) = self.expansion.directories.get(directory) else {
             return Presence::Unknown(format!("the root cannot read its directory {directory}").into());
         };
-        if let Some(found) = tree.get(name) {
+        let was_excluded = |it: &str| {
+            let parent = self
+                .expansion
+                .parents(directory)
+                .and_then(|all| all.get(it))
+                .filter(|_| it != name);
+            parent.map_or_else(|| self.excluded.contains(it), |it| it.is_excluded)
+        };
+        if tree.get(name).map_or_else(
+            || was_excluded(name) || ancestors.iter().any(|it| was_excluded(it)),
+            |it| it.is_excluded,
+        ) {
+            return Presence::Excluded;
+        } else if let Some(found) = tree.get(name) {
             let instance = self
                 .expansion
                 .instance(directory)
@@ -251,6 +276,7 @@ impl Applications {
             match self.presence(directory, name, &planned.definition.ancestors) {
                 Presence::Defined(it) => it.holds.is_empty(),
                 Presence::Absent => !planned.directories.contains(directory),
+                Presence::Excluded => true,
                 Presence::Unknown(_) => false,
             }
         })
@@ -260,6 +286,7 @@ impl Applications {
     pub(super) fn gates(&self, directory: &str, name: &str, ancestors: &[String]) -> Vec<&ClusterGate> {
         let all = match self.presence(directory, name, ancestors) {
             Presence::Defined(it) => vec![it],
+            Presence::Excluded => Vec::new(),
             Presence::Absent | Presence::Unknown(_) => ancestors
                 .iter()
                 .filter_map(|it| self.expansion.parents(directory)?.get(it))
@@ -292,7 +319,7 @@ impl Applications {
                         it.content.fingerprint
                     })
                 }
-                Presence::Defined(_) | Presence::Unknown(_) => None,
+                Presence::Defined(_) | Presence::Excluded | Presence::Unknown(_) => None,
                 Presence::Absent => Some(Fingerprint::default()),
             };
             (directory.as_str(), content)
@@ -336,7 +363,7 @@ impl Applications {
         let (mut selected, mut defined, mut unknown, mut directories) =
             (Vec::new(), Vec::new(), Findings::default(), BTreeSet::new());
         let variants = BTreeMap::from_iter(self.variants(name));
-        let (mut is_leaving, mut may_deliver) = (false, false);
+        let (mut is_leaving, mut may_deliver, mut excluded) = (false, false, BTreeSet::new());
         for (directory, clusters) in clusters {
             let existing = directory
                 .as_ref()
@@ -345,7 +372,7 @@ impl Applications {
             let presence = existing.map(|it| self.presence(it, name, &stored.ancestors));
             let is_defined = existing.is_some_and(|it| variants.contains_key(it.as_str()));
             let mut own = Vec::from_iter(clusters.iter().copied().filter(|it| is_defined || may_run_in(it)));
-            is_leaving |= !is_defined && !own.is_empty();
+            is_leaving |= !is_defined && !own.is_empty() && !matches!(presence, Some(Presence::Excluded));
             let is_free = presence.as_ref().is_some_and(Presence::is_deliverable);
             match presence {
                 Some(Presence::Defined(application)) => defined.push(application),
@@ -355,7 +382,8 @@ impl Applications {
                     own.clear()
                 }
                 Some(Presence::Unknown(reason)) if !own.is_empty() => unknown.add(reason),
-                Some(Presence::Absent | Presence::Unknown(_)) | None => {}
+                Some(Presence::Excluded) if !own.is_empty() => excluded.extend(existing),
+                Some(Presence::Absent | Presence::Excluded | Presence::Unknown(_)) | None => {}
             }
             directories.extend(directory.iter().filter(|_| !own.is_empty()).cloned());
             may_deliver |= is_free && !own.is_empty();
@@ -369,7 +397,12 @@ impl Applications {
                 .iter()
                 .map(|it| (it.as_str(), variants.get(it.as_str()).copied())),
         );
-        let definition = record::update(meta::name(&self.root), stored, &own, is_settled, &self.expansion);
+        let mut definition =
+            record::update(meta::name(&self.root), stored, &own, is_settled, &self.expansion);
+        if !excluded.is_empty() {
+            // Its definition may be gone by the time that it is included again.
+            add_new(&mut definition.orphaned_by, &[name.to_owned()]);
+        }
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
         let (mut holds, mut partial_holds) = (unknown, Findings::default());
         for application in &active {
@@ -392,9 +425,16 @@ impl Applications {
             is_settled,
             &self.expansion.commit,
         );
-        let rules = match holds[..] {
-            [] => self.health_checks(&defined),
-            _ => view.spec().health_check_exprs().as_slice().to_vec(),
+        if !excluded.is_empty() {
+            meta::set_annotation(&mut source, IS_EXCLUDED, "true");
+        }
+        unchanged::record(&mut source, &own);
+        outline::record(&mut source, &own);
+        let is_excluded = !excluded.is_empty() && excluded.len() == directories.len();
+        let rules = if holds.is_empty() && !is_excluded {
+            self.health_checks(&defined)
+        } else {
+            view.spec().health_check_exprs().as_slice().to_vec()
         };
         if !rules.is_empty() {
             source["spec"]["healthCheckExprs"] = rules.into();
@@ -410,6 +450,7 @@ impl Applications {
                 .first()
                 .filter(|_| active.is_empty())
                 .and_then(|it| it.suspended_by.clone()),
+            is_excluded,
             directories,
             dependencies: requirements.map(|it| it.subscription.clone()).collect(),
         })

@@ -35,7 +35,8 @@ impl Applications {
                 .get(directory)
                 .into_iter()
                 .flatten()
-                .flatten();
+                .flatten()
+                .filter(|it| !it.1.is_excluded);
             if !seen.insert(Vec::from_iter(tree.clone().map(|it| it.1.content.fingerprint))) {
                 continue;
             }

@@ -9,8 +9,8 @@ use adoption::argocd::{self, Instance, Translation};
 use adoption::flux;
 use adoption::parents::Record;
 use adoption::{
-    Application, Built, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner, Object, Request,
-    Tree,
+    Application, Built, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner, Lookups, Object,
+    Request, Tree,
 };
 use clock::MutexExt as _;
 use distribution::cluster_path::ClusterPath;
@@ -20,14 +20,13 @@ use fleet_api::sources::{Source, SourceFormat};
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 
-use super::Copies;
-use super::Records;
+use super::{Copies, Records, Skipped};
 use crate::Target;
 use crate::build::files::Files;
 use crate::build::inputs::matches;
 use crate::build::requests::{self, Outcome};
 use crate::build::written_objects;
-use crate::remotes::Attempt;
+use crate::remotes::{Attempt, Prefixes};
 use crate::{Context, Settings};
 
 const CONCURRENT_BUILDS: usize = 4;
@@ -47,6 +46,8 @@ pub struct Expansion {
     pub(crate) is_volatile: bool,
     /// The records of parents, if it depends on them.
     pub(crate) records: Option<Records>,
+    /// The applications that are not built, and have no objects here.
+    pub(super) skipped: Skipped,
     pub(super) commit: String,
     pub(super) repo: Files,
     /// See [`Self::written`], by path.
@@ -117,6 +118,8 @@ pub(crate) struct Expander {
     /// Those that are valid for the current commit and attempt.
     results: Results,
     previous: BTreeMap<Fingerprint, Outcome>,
+    /// Only a plan has any.
+    pub(crate) skipped: Skipped,
 }
 
 struct Directory<'a> {
@@ -129,6 +132,8 @@ struct Directory<'a> {
     key: &'a str,
     records: &'a Records,
     has_read_records: &'a AtomicBool,
+    skipped: &'a Skipped,
+    prefixes: &'a Prefixes,
     lacking: RefCell<Requests>,
 }
 
@@ -148,6 +153,14 @@ impl Inputs for Directory<'_> {
 
     fn copy(&self, kind: &str, id: &Id) -> Option<Object> {
         self.copies.get(kind, id, self.name, self.cluster)
+    }
+
+    fn skipped(&self, application: &str) -> Option<&Lookups> {
+        Some(&self.skipped.get(application)?.lookups)
+    }
+
+    fn repositories_of(&self, project: &str) -> Vec<String> {
+        self.prefixes.repositories_of(project)
     }
 
     fn record(&self, application: &str, cluster: Option<&str>) -> Record<'_> {
@@ -203,6 +216,11 @@ impl Expander {
         records: &Records,
     ) -> Result<Expansion, Finding> {
         let (reference, has_read_records) = (&*target.reference, &AtomicBool::new(false));
+        let prefixes = &Arc::new(copies.prefixes(root)?);
+        let context = &Context {
+            remotes: context.remotes.with_prefixes(prefixes),
+            ..context.clone()
+        };
         let is_argocd = Source::view(root).spec().format() == SourceFormat::Argocd;
         let instances = if is_argocd {
             super::instances::of(root, &context.clusters)?
@@ -238,6 +256,8 @@ impl Expander {
                         key: &name,
                         records,
                         has_read_records,
+                        skipped: &self.skipped,
+                        prefixes,
                         lacking: RefCell::default(),
                     };
                     if let Some(instance) = instances.get(&name).map(Result::as_ref) {
@@ -282,6 +302,7 @@ impl Expander {
             pending,
             is_volatile,
             records: has_read_records.load(Ordering::Relaxed).then(|| records.clone()),
+            skipped: self.skipped.clone(),
             commit: target.id.clone(),
             repo,
             ..all

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use adoption::{Fingerprint, Id, Object};
+use adoption::{Describe as _, Finding, Fingerprint, Id, Object};
 use distribution::variants;
 use fleet_api::entry::Digest;
 use fleet_api::kubernetes::{CONFIG_MAPS, SECRETS};
-use fleet_api::roots::{FOR_CLUSTERS, FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
+use fleet_api::roots::{ARGOCD_SECRET_TYPE, FOR_CLUSTERS, FOR_DIRECTORY, FOR_NAME, FOR_NAMESPACE, ROOT};
+use fleet_api::sources::{Source, SourceFormat};
 use k8s_client::{Client, ListOptions};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
+
+use crate::remotes::Prefixes;
 
 /// The copy of an object for some of a root's clusters.
 struct Copy {
@@ -73,10 +76,13 @@ impl Copies {
             meta::namespace(stored),
             meta::name(stored),
         );
-        let object = json!({
+        let mut object = json!({
             "apiVersion": "v1", "kind": kind, "metadata": {"namespace": namespace, "name": name},
             "type": stored["type"], "data": stored["data"],
         });
+        if let Some(secret_type) = meta::annotation(stored, ARGOCD_SECRET_TYPE) {
+            meta::set_annotation(&mut object, ARGOCD_SECRET_TYPE, secret_type);
+        }
         let directory = meta::annotation(stored, FOR_DIRECTORY).map(str::to_owned);
         let clusters = meta::annotation(stored, FOR_CLUSTERS)
             .into_iter()
@@ -100,6 +106,21 @@ impl Copies {
             object: object.into(),
         });
         Ok(())
+    }
+
+    /// Returns the credentials of Argo CD among them. A root of Flux has none.
+    pub(crate) fn prefixes(&self, root: &Value) -> Result<Prefixes, Finding> {
+        let mut all = Prefixes::default();
+        for ((kind, id), copies) in self
+            .0
+            .iter()
+            .filter(|_| Source::view(root).spec().format() == SourceFormat::Argocd)
+        {
+            copies
+                .iter()
+                .try_for_each(|it| all.add(kind, &id.name, &it.object).of(&it.object))?;
+        }
+        Ok(all)
     }
 
     /// Returns the kind and name of each object that has a copy.

@@ -6,15 +6,18 @@
 mod applications;
 mod conflicts;
 mod default_project;
+mod exclusions;
 mod expand;
 mod hub_values;
 mod instances;
+mod outline;
 mod parents;
 mod record;
 pub(crate) mod releases;
 mod selector;
 #[cfg(test)]
 mod tests;
+mod unchanged;
 mod variants;
 
 pub use self::applications::{Applications, Live, Planned};
@@ -22,3 +25,4 @@ pub(crate) use self::expand::Expander;
 pub use self::expand::Expansion;
 pub use self::hub_values::Copies;
 pub(crate) use self::parents::Records;
+pub(crate) use self::unchanged::{Skipped, untouched};

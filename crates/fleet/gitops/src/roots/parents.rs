@@ -87,6 +87,7 @@ pub(super) fn record(
     for &(directory, application) in directories {
         let old = earlier.get(directory);
         let defines = application
+            .filter(|it| !it.is_excluded)
             .and_then(|it| it.defines)
             .filter(|it| old.is_some() || *it != Fingerprint::default());
         let new = defines

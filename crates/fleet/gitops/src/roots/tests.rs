@@ -14,6 +14,9 @@ use crate::Context;
 use crate::build::files::{Files, tests::commit};
 
 mod argocd;
+mod exclusions;
+mod remedies;
+mod unchanged;
 
 fn object(api_version: &str, kind: &str, id: &str, mut fields: Value) -> String {
     let (namespace, name) = id.split_once('/').unwrap_or(("flux-system", id));

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::Expansion;
 use super::applications::{Applications, Presence, add_new};
 use super::record::{self, entries, resolve};
-use super::releases;
+use super::{exclusions, releases};
 use crate::Build;
 use crate::fetch::commits::literal_path;
 use crate::fetch::tree::Tree;
@@ -127,7 +127,7 @@ impl Applications {
         let planned = &self.planned[name];
         let stopped = self
             .variants(name)
-            .filter(|_| !planned.problems().is_empty() || planned.suspended_by.is_some());
+            .filter(|_| !planned.problems().is_empty() || planned.is_stopped());
         let inputs = Vec::from_iter(stopped.map(|(_, it)| {
             let path = it.path().filter(|_| !it.is_built()).map(literal_path);
             let files = Vec::from_iter(
@@ -223,6 +223,7 @@ impl Applications {
 
         let (is_kept, release_hold) = match self.presence(directory, name, &definition.ancestors) {
             Presence::Unknown(reason) => return Err(failure(reason.to_string())),
+            Presence::Excluded => return Err("it is excluded".to_owned().into()),
             Presence::Absent => (is_orphaned(name, definition, directory, &self.expansion), None),
             Presence::Defined(application) => {
                 if let Some(suspended) = &application.suspended_by {
@@ -256,13 +257,14 @@ impl Applications {
         let own = || members.objects.iter().map(|it| &objects.objects[*it]);
         let kept = Vec::from_iter(entries(&definition.kept, directory));
         let was_kept = stored.terms_of(directory).is_some_and(|it| it.keeps);
-        if is_kept || was_kept || !kept.is_empty() {
+        let excluded = exclusions::charts(&self.root, stored);
+        if is_kept || was_kept || !kept.is_empty() || !excluded.is_empty() {
             // The commit that removes an object may be the first that keeps it.
             let own = BTreeSet::from_iter(own().map(|it| Feed::from_object(it).identity_text()));
             let before = delivered(stored, directory);
             let kept = resolve(&kept, &before);
             for feed in before.into_iter().filter(|it| !own.contains(&it.identity_text())) {
-                if is_kept || kept.contains(feed) {
+                if is_kept || kept.contains(feed) || excluded.contains(feed) {
                     members.skipped.push(skipped.add(&stand_in(feed)));
                 } else if was_kept && !stored.directories[directory].skipped.contains(feed) {
                     let warning =

@@ -16,7 +16,7 @@ use fleet_api::kstatus::Health;
 use fleet_api::pause::Pause;
 use fleet_api::reasons::{APPLIED, NOT_AVAILABLE, READY};
 use fleet_api::rollouts::{Rollout, RolloutPhase};
-use fleet_api::sources::{PARENT, SOURCES, SYNCED, Source, SourceFormat};
+use fleet_api::sources::{EXCLUDED, PARENT, SOURCES, SYNCED, Source, SourceFormat};
 use fleet_client::{Error, Hub};
 use jiff::Timestamp;
 use k8s_client::{DeleteOptions, Patch, Propagation};
@@ -181,7 +181,7 @@ fn hold_of<'a>(all: &'a Applications, name: &'a str) -> Option<&'a Finding> {
     let planned = all.planned.get(name)?;
     let own = all
         .variants(name)
-        .filter(|it| planned.directories.contains(it.0) && it.1.suspended_by.is_none());
+        .filter(|it| planned.directories.contains(it.0) && it.1.suspended_by.is_none() && !it.1.is_excluded);
     planned
         .holds
         .iter()
@@ -280,6 +280,7 @@ fn lag<'a>(source: &'a Value, subscription: &'a Value, commit: &str) -> Option<&
     let is_applied = match Health::of(source) {
         // It was never taken over.
         _ if subscription.is_null() && condition(source, SYNCED)["status"] == "False" => return None,
+        _ if condition(source, SYNCED)["reason"] == EXCLUDED => return None,
         _ if Pause::of_subscription(subscription).next().is_some() => return Some("it is paused"),
         Health::Ready => true,
         Health::Stalled => {

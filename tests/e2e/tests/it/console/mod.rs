@@ -3,6 +3,7 @@
 mod access;
 mod browser;
 mod hostile;
+mod roots;
 mod shared;
 mod visitor;
 

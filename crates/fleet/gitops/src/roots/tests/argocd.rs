@@ -25,16 +25,16 @@ fn spec(path: &str, cluster: &str) -> Value {
 }
 
 /// Returns an Application that prunes and has the finalizer, unless `patch` says otherwise.
-fn app(name: &str, path: &str, cluster: &str, patch: &str) -> String {
+pub(super) fn app(name: &str, path: &str, cluster: &str, patch: &str) -> String {
     let fields = json!({"metadata": {"finalizers": ["resources-finalizer.argocd.argoproj.io"]}, "spec": spec(path, cluster)});
     definition("Application", name, patched(fields, patch))
 }
 
-fn parent(patch: &str) -> String {
+pub(super) fn parent(patch: &str) -> String {
     app("parent", "nested", "in-cluster", patch)
 }
 
-fn set(generators: &str, patch: &str) -> String {
+pub(super) fn set(generators: &str, patch: &str) -> String {
     let own = json!({"template": {"metadata": {"name": "x-{{name}}"}, "spec": spec("map", "{{name}}")}});
     definition(
         "ApplicationSet",
@@ -43,7 +43,7 @@ fn set(generators: &str, patch: &str) -> String {
     )
 }
 
-fn list(clusters: &str) -> String {
+pub(super) fn list(clusters: &str) -> String {
     json!({"list": {"elements": Value::from_iter(clusters.split_whitespace().map(|it| json!({"name": it})))}})
         .to_string()
 }
@@ -60,16 +60,16 @@ fn named(all: &str) -> String {
     )
 }
 
-fn project(name: &str, patch: &str) -> String {
+pub(super) fn project(name: &str, patch: &str) -> String {
     let open = json!({"sourceRepos": ["*"], "destinations": [{"name": "*", "namespace": "*"}]});
     definition("AppProject", name, json!({"spec": patched(open, patch)}))
 }
 
-fn fields(text: &str) -> serde_json::Map<String, Value> {
+pub(super) fn fields(text: &str) -> serde_json::Map<String, Value> {
     serde_json::from_value(patched(json!({}), text)).unwrap()
 }
 
-fn hub() -> Hub {
+pub(super) fn hub() -> Hub {
     Hub {
         spec: fields("format: argocd, path: top, argocd: {prune: true, inCluster: a}"),
         ..Hub::default()
@@ -77,7 +77,7 @@ fn hub() -> Hub {
 }
 
 /// Neither directory is ever empty.
-fn files(top: &str, nested: &str) -> [(&'static str, String); 2] {
+pub(super) fn files(top: &str, nested: &str) -> [(&'static str, String); 2] {
     [
         ("top", project("unused", "") + top),
         ("nested", map("shop/own", "") + "---\n" + nested),
@@ -85,7 +85,7 @@ fn files(top: &str, nested: &str) -> [(&'static str, String); 2] {
 }
 
 /// Returns what becomes of the ConfigMap that `r.x` has delivered, in each of its clusters.
-fn outcome(all: &Applications) -> String {
+pub(super) fn outcome(all: &Applications) -> String {
     let stored = json!({"path": "", "directories": {"a": {"objects": [0]}, "b": {"objects": [0]}},
         "objects": [{"feed": {"apiVersion": "v1", "kind": "ConfigMap", "namespace": "shop", "name": "map"}}]});
     assert!(

@@ -232,3 +232,231 @@ fn application_sets_get_what_argo_cd_knows_of_the_clusters() {
     has(terminal, 1, "cm base", "v: \"on\"");
     terminal.run("! member 1 get cm addon");
 }
+
+#[test]
+fn an_excluded_definition_is_never_deleted() {
+    const READY: &str = "kubectl wait source r --for=condition=Ready --timeout=2m";
+    let Some(site) = Site::enter(
+        "first_hour::gitops::moving::an_excluded_definition_is_never_deleted",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut start(&site, "helm4", 2);
+    let release = |spec: &str| {
+        format!(
+            "--- {{apiVersion: helm.toolkit.fluxcd.io/v2, kind: HelmRelease, metadata: {{name: db, namespace: default}}, spec: {{{spec} chart: {{spec: \
+        {{chart: ./chart, sourceRef: {{kind: GitRepository, name: flux-system, namespace: flux-system}}}}}}}}}}\n"
+        )
+    };
+    let files = |terminal: &Terminal, fault: &str, value: &str| {
+        let top = kustomization("base", &format!("{fault} path: base"))
+            + &kustomization("web", "path: web, dependsOn: [{name: base}]");
+        write(
+            terminal,
+            &[
+                ("deploy/top/all.yaml", &top),
+                ("deploy/base/all.yaml", &map("base", value)),
+                ("deploy/web/all.yaml", &(map("web", value) + &release(fault))),
+                (
+                    "deploy/chart/Chart.yaml",
+                    "{apiVersion: v2, name: db, version: 1.0.0}",
+                ),
+                ("deploy/chart/templates/all.yaml", &map("db", "installed")),
+            ],
+        );
+    };
+    files(terminal, "", "one");
+    terminal.run(&format!(
+        "commit one && tombolo {ADD} --from flux --path top && {READY}"
+    ));
+    files(terminal, "kubeConfig: {secretRef: {name: a}},", "two");
+    terminal.run("commit two && ! tombolo source sync r");
+    expect(
+        terminal,
+        "! tombolo source set r --exclude Deployment/a/b",
+        "the kind must be one of",
+    );
+    let shown = terminal.run(&format!(
+        "tombolo source set r --exclude base --exclude default/db --exclude misspelt && {READY}"
+    ));
+    e2e::contains(&shown, &["1 Excluded", "no definition is named \"misspelt\""]);
+    has(terminal, 2, "cm web", "v: two");
+    has(terminal, 2, "cm base", "v: one");
+    terminal.run("tombolo source set r --include misspelt && tombolo source sync r && tombolo plan -f deploy --subscription r");
+    terminal.until(
+        "tombolo status r",
+        &[
+            "r.base Excluded",
+            "flux-system/base",
+            "HelmRelease default/db is excluded",
+        ],
+    );
+
+    // Flux's names work too.
+    expect(terminal, "tombolo status flux-system/web", "r.web");
+    expect(terminal, "tombolo render web --cluster member-1", "v: two");
+    terminal.run("tombolo source suspend web && tombolo source resume flux-system/web && tombolo sync web");
+    expect(
+        terminal,
+        "! tombolo sync db",
+        "only a part of the application r.web",
+    );
+
+    files(terminal, "", "three");
+    terminal.run(&format!("commit three && tombolo source sync r && tombolo source set r --include base --include default/db && {READY}"));
+    has(terminal, 1, "cm base", "v: three");
+    terminal.run(&format!(
+        "tombolo source set r --exclude r.base --exclude db && {READY}"
+    ));
+    write(
+        terminal,
+        &[
+            ("deploy/top/all.yaml", &kustomization("web", "path: web")),
+            ("deploy/web/all.yaml", &map("web", "four")),
+        ],
+    );
+    terminal.run(&format!("commit four && tombolo source sync r && {READY}"));
+    terminal.until("tombolo status r", &["r.base Excluded"]);
+    terminal.run("tombolo delete source r --yes");
+    terminal.until("! kubectl get sources,subscriptions -o name | grep .", &[]);
+    for member in [1, 2] {
+        terminal.until(&format!("! member {member} get cm web"), &[]);
+        expect(
+            terminal,
+            &format!("member {member} get cm base db -o jsonpath={{..data.v}}"),
+            "three installed",
+        );
+    }
+}
+
+#[test]
+fn argo_cds_credentials_serve_their_prefixes_and_projects() {
+    if !testkit::requires(&["openssl"]) {
+        return;
+    }
+    let Some(site) = Site::enter(
+        "first_hour::gitops::moving::argo_cds_credentials_serve_their_prefixes_and_projects",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut start(&site, "helm4", 2);
+    let application = |name: &str, project: &str| {
+        format!(
+            "--- {{apiVersion: argoproj.io/v1alpha1, kind: Application, metadata: {{name: {name}, namespace: argocd}}, spec: {{project: {project}, source: \
+            {{repoURL: 'https://127.0.0.1:8081/{name}.git', path: .}}, destination: {{name: member-2}}, syncPolicy: {{automated: {{}}}}}}}}\n"
+        )
+    };
+    let project = "--- {apiVersion: argoproj.io/v1alpha1, kind: AppProject, metadata: {name: team, namespace: argocd}, spec: {destinations: [{name: '*', namespace: '*'}]}}\n";
+    let top = |of_two: &str| application("one", "default") + &application("two", of_two) + project;
+    write(
+        terminal,
+        &[
+            ("deploy/top/all.yaml", &top("team")),
+            ("one/all.yaml", &map("one", "a")),
+            ("two/all.yaml", &map("two", "b")),
+        ],
+    );
+    terminal.run(
+        "commit one; for r in one two; do git init -qb main $r && git -C $r add . && git -C $r -c user.name=T -c user.email=t@example.com commit -qm a; done; \
+         for r in deploy one two; do git clone -q --bare $r git/repos/$r.git; done",
+    );
+    terminal.until("git-server.sh git 8080 8081 &", &["git server ready"]);
+    terminal.run(
+        "member 1 create ns argocd && member 1 -n argocd create cm argocd-tls-certs-cm --from-file=127.0.0.1=git/ca.crt && \
+         secret() { member 1 -n argocd create secret generic $1 --from-literal=url=https://127.0.0.1:8081/$3 --from-literal=username=deploy \
+         --from-literal=password=$4 --from-literal=project=$5 && member 1 -n argocd label secret $1 argocd.argoproj.io/secret-type=$2; } && \
+         secret host repo-creds '' wrong-word && secret own repository deploy.git s3cr3t-word && secret one repository One s3cr3t-word && \
+         secret two repository two.git s3cr3t-word team",
+    );
+    let (add, remote) = (
+        "tombolo source add r --to-all --from argocd --path top --argocd-cluster member-1",
+        "--remote https://127.0.0.1:8081",
+    );
+    terminal.run(&format!(
+        "! {add} --url $PWD/deploy --dry-run >first 2>&1 </dev/null"
+    ));
+    expect(
+        terminal,
+        "cat first",
+        "source copy r configmap/argocd/argocd-tls-certs-cm secret/argocd/host secret/argocd/one",
+    );
+    expect(
+        terminal,
+        "tombolo source copy r --argocd-repositories",
+        "copied for https://127.0.0.1:8081/two",
+    );
+    terminal.run(&format!("{add} --url https://127.0.0.1:8081/deploy.git {remote}"));
+    has(terminal, 2, "cm one", "v: a");
+    has(terminal, 2, "cm two", "v: b");
+
+    write(terminal, &[("deploy/top/all.yaml", &top("default"))]);
+    expect(
+        terminal,
+        "commit two && git -C deploy push -q ../git/repos/deploy.git main && ! tombolo source sync r",
+        "r.two: ",
+    );
+    terminal.run(
+        "kubectl get sources,events -A -o yaml >seen && ! grep -E 's3cr.t-word|wrong-word' seen hub.log",
+    );
+    assert_eq!(
+        terminal.run("kubectl get secrets -l argocd.argoproj.io/secret-type -o name"),
+        ""
+    );
+}
+
+#[test]
+fn a_plan_builds_only_what_an_edit_reaches() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::moving::a_plan_builds_only_what_an_edit_reaches",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut start(&site, "helm4", 1);
+    let names = ["a", "b", "c"];
+    write(
+        terminal,
+        &[
+            (
+                "deploy/top/all.yaml",
+                &String::from_iter(names.map(|it| kustomization(it, &format!("path: {it}")))),
+            ),
+            ("deploy/shared/kustomization.yaml", "resources: []"),
+            ("deploy/a/kustomization.yaml", "resources: [all.yaml, ../shared]"),
+            ("deploy/b/kustomization.yaml", "resources: [all.yaml]"),
+            ("deploy/c/kustomization.yaml", "resources: [all.yaml]"),
+        ],
+    );
+    names
+        .iter()
+        .for_each(|it| write(terminal, &[(&format!("deploy/{it}/all.yaml"), &map(it, "one"))]));
+    terminal.run(&format!("commit one && tombolo {ADD} --from flux --path top && kubectl wait source r --for=condition=Ready --timeout=2m"));
+    terminal.run(
+        "mkdir counted && printf '#!/bin/sh\\necho >>%s\\nexec %s \"$@\"\\n' $PWD/builds $(command -v kustomize) >counted/kustomize && chmod +x counted/*; \
+         plan() { : >builds; PATH=$PWD/counted:$PATH tombolo plan -f deploy --subscription r; echo \"exit $?, $(wc -l <builds) builds\"; }",
+    );
+    for (edit, expected) in [
+        ("true", &["4 application(s) unchanged", "exit 0, 0 builds"][..]),
+        (
+            "sed -i s/one/two/ b/all.yaml",
+            &["r.b changed", "exit 1, 1 builds"],
+        ),
+        (
+            "sed s/'name: b'/'name: new'/ b/all.yaml >shared/new.yaml && echo 'resources: [new.yaml]' >shared/kustomization.yaml",
+            &["r.a changed", "r.b changed", "2 builds"],
+        ),
+        (
+            "git add . && git -c user.name=T -c user.email=t@example.com commit -qm two",
+            &["r.a changed", "r.b changed", "2 builds"],
+        ),
+        ("git mv c/all.yaml c/moved.yaml", &["r.c held", "exit 2"]),
+        (
+            "git mv c/moved.yaml c/all.yaml && mv .git ../hidden",
+            &["r.a changed", "2 application(s) unchanged", "3 builds"],
+        ),
+    ] {
+        terminal.until(&format!("(cd deploy && {edit}); plan"), expected);
+    }
+}

@@ -1,10 +1,15 @@
 //! A *root* is a Source that reads another tool's *definitions*, such as Flux's Kustomizations. It has a Source for each of them,
 //! which are its *applications*.
 
+mod exclusion;
+mod outline;
+
 use machinery::ApiResource;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::exclusion::{Exclusion, is_excluded};
+pub use self::outline::{Outline, Written, applications_of, definition_title};
 use crate::entry::Digest;
 use crate::feed::Feed;
 use crate::sources::{Source, SourceFormat};
@@ -20,6 +25,10 @@ pub const FOR_NAME: &str = "apps.tombolo.io/for-name";
 pub const FOR_DIRECTORY: &str = "apps.tombolo.io/for-directory";
 /// Its annotation with the comma-separated IDs of the only clusters that it is for.
 pub const FOR_CLUSTERS: &str = "apps.tombolo.io/for-clusters";
+/// Its annotation with the label `argocd.argoproj.io/secret-type` of its original, which makes it the credentials of a URL prefix.
+pub const ARGOCD_SECRET_TYPE: &str = "apps.tombolo.io/argocd-secret-type";
+/// On the Source of an application: `true` while its root excludes it from any cluster. Deleting it then deletes no object.
+pub const IS_EXCLUDED: &str = "apps.tombolo.io/excluded";
 /// The version of the translation of definitions. Raise it when the same commit gives other objects: applications then take
 /// those only with their next change.
 pub const TRANSLATION: i32 = 1;
