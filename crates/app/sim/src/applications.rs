@@ -306,7 +306,12 @@ impl Applications<'_> {
     async fn undo(&mut self, name: &'static str) -> Result<(), String> {
         let hub = self.hub.for_application(&subscription_name(name));
         let undo = || async {
-            let subscription = fleet_client::subscriptions::get(&hub, &format!("default/{name}")).await?;
+            let subscription = fleet_client::subscriptions::get(
+                &hub,
+                &format!("default/{name}"),
+                fleet_client::definitions::Access::Write,
+            )
+            .await?;
             // A fault may have kept the applies from recording one.
             let oldest = history::revision_log(&hub, &subscription)
                 .await?

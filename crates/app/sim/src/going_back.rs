@@ -476,7 +476,12 @@ impl GoingBack<'_> {
     }
 
     async fn subscription(&self) -> Result<Value, Error> {
-        Ok(fleet_client::subscriptions::get(&self.hub, &format!("default/{SHOP}")).await?)
+        Ok(fleet_client::subscriptions::get(
+            &self.hub,
+            &format!("default/{SHOP}"),
+            fleet_client::definitions::Access::Write,
+        )
+        .await?)
     }
 
     /// Returns the newest revision that has changed to a release. A fault may have kept its apply from recording one.

@@ -261,11 +261,9 @@ fn print_objects(all: &Applications, show_secrets: bool, out: &mut (dyn Write + 
             );
             let findings = Findings::from_iter([it.holds.clone(), it.release_holds.clone()]);
             let holds = Vec::from_iter(findings.iter().map(ToString::to_string));
-            problems.add(
-                Some(findings.clone())
-                    .filter(|_| !it.is_excluded)
-                    .unwrap_or_default(),
-            );
+            if !it.is_excluded {
+                problems.add(findings.clone());
+            }
             print(json!({
                 "directory": directory, "application": name, "parent": it.ancestors.first(), "position": it.position,
                 "definition": *it.definition, "holds": holds, "findings": findings, "suspendedBy": it.suspended_by, "excluded": it.is_excluded, "built": !parts.is_empty(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
+use std::sync::Arc;
 
 use adoption::{Describe as _, Findings};
 use application::plan::{Intent, Plan, PlanOptions, Sibling, plan};
@@ -43,6 +44,45 @@ pub(super) struct Row {
     pub(super) releases: usize,
 }
 
+impl Row {
+    /// `live` is the application's Source and Subscription.
+    fn new(all: &Applications, name: &str, live: Option<&(Arc<Value>, Arc<Value>)>) -> Self {
+        let planned = &all.planned[name];
+        let own = Vec::from_iter(
+            all.variants(name)
+                .filter(|it| planned.directories.contains(it.0))
+                .map(|it| &it.1.content.parts),
+        );
+        let state = match live {
+            _ if all.is_skipped(name) => State::Unchanged,
+            _ if planned.is_excluded => State::Excluded,
+            _ if planned.suspended_by.is_some() => State::Suspended,
+            _ if !planned.holds.is_empty() => State::Held,
+            _ if own.is_empty() => State::Removed,
+            Some((source, subscription))
+                if (fleet_status::overview::condition(source, SYNCED)["status"] == "True"
+                    || !planned.partial_holds.is_empty())
+                    && meta::annotation(subscription, RENDERED_DIGEST)
+                        == Some(&planned.digest.to_string()) =>
+            {
+                State::Unchanged
+            }
+            Some(_) => State::Changed,
+            None => State::New,
+        };
+        let objects = own.iter().filter_map(|it| Some(it.first()?.objects.len())).max();
+        let releases = own
+            .iter()
+            .map(|it| it.iter().skip(1).filter(|it| !it.objects.is_empty()).count())
+            .max();
+        Self {
+            state,
+            objects: objects.unwrap_or(0),
+            releases: releases.unwrap_or(0),
+        }
+    }
+}
+
 /// What a commit would do to the applications of a root.
 #[derive(Default)]
 pub(super) struct Preview<'a> {
@@ -72,18 +112,14 @@ impl<'a> Preview<'a> {
         let live = roots::deliveries(hub, root).await?;
         let live = BTreeMap::from_iter(live.iter().map(|it| (meta::name(&it.0), it)));
         for (name, planned) in &all.planned {
-            if all.is_skipped(name) {
-                preview.rows.insert(
-                    name,
-                    Row {
-                        state: State::Unchanged,
-                        objects: 0,
-                        releases: 0,
-                    },
-                );
+            let live = live.get(&**name).copied();
+            let row = Row::new(all, name, live);
+            let state = row.state;
+            preview.rows.insert(name, row);
+            if all.is_skipped(name) || planned.is_excluded {
                 continue;
             }
-            let (live, mut source) = (live.get(&**name), planned.source.clone());
+            let mut source = planned.source.clone();
             // A Subscription's owner reference needs one.
             meta::set_text(&mut source, "uid", meta::uid(live.map_or(root, |it| &it.0)));
             let application = Application::new(hub, &source);
@@ -96,29 +132,7 @@ impl<'a> Preview<'a> {
                 .directory
                 .warnings
                 .iter()
-                .filter(|_| !planned.is_excluded)
                 .for_each(|it| hub.warn(&fleet_client::sanitize(it)));
-            let own = Vec::from_iter(
-                all.variants(name)
-                    .filter(|it| planned.directories.contains(it.0))
-                    .map(|it| &it.1.content.parts),
-            );
-            let state = match live {
-                _ if planned.is_excluded => State::Excluded,
-                _ if planned.suspended_by.is_some() => State::Suspended,
-                _ if !planned.holds.is_empty() => State::Held,
-                _ if own.is_empty() => State::Removed,
-                Some((source, subscription))
-                    if (fleet_status::overview::condition(source, SYNCED)["status"] == "True"
-                        || !planned.partial_holds.is_empty())
-                        && meta::annotation(subscription, RENDERED_DIGEST)
-                            == Some(&planned.digest.to_string()) =>
-                {
-                    State::Unchanged
-                }
-                Some(_) => State::Changed,
-                None => State::New,
-            };
             if state == State::New
                 && all
                     .variants(name)
@@ -126,20 +140,6 @@ impl<'a> Preview<'a> {
             {
                 preview.warnings.add(format!("{name} is synced by hand, so the Applications that it defines wait for `tombolo rollout approve {name}`"));
             }
-            let objects = own.iter().filter_map(|it| Some(it.first()?.objects.len())).max();
-            let releases = own
-                .iter()
-                .map(|it| it.iter().skip(1).filter(|it| !it.objects.is_empty()).count())
-                .max();
-            preview.rows.insert(
-                name,
-                Row {
-                    state,
-                    objects: objects.unwrap_or(0),
-                    releases: releases.unwrap_or(0),
-                },
-            );
-
             if [State::New, State::Changed, State::Removed].contains(&state) {
                 options
                     .siblings

@@ -31,6 +31,24 @@ pub struct Live {
     pub subscription: Arc<Value>,
 }
 
+impl Live {
+    /// Returns a test of whether a cluster may have its objects.
+    fn may_run_in(&self) -> impl Fn(&&Value) -> bool {
+        let view = Source::view(&self.source);
+        let bound = BTreeSet::from_iter(Subscription::view(&self.subscription).status().bound_namespaces());
+        // Before it is bound, it already keeps what another application has handed over to it.
+        let selector = LabelSelector::from_value(view.spec().cluster_selector())
+            .ok()
+            .filter(|_| view.root().is_some());
+        move |cluster| {
+            bound.contains(meta::namespace(cluster))
+                || selector
+                    .as_ref()
+                    .is_some_and(|it| it.matches(|key| fleet_api::clusters::label(cluster, key)))
+        }
+    }
+}
+
 /// An application in one directory.
 pub(super) enum Presence<'a> {
     Defined(&'a Application),
@@ -346,17 +364,7 @@ impl Applications {
         let view = Source::view(&live.source);
         let stored: Definition =
             serde_json::from_value(view.spec().definition().json().clone()).unwrap_or_default();
-        let bound = BTreeSet::from_iter(Subscription::view(&live.subscription).status().bound_namespaces());
-        // Before it is bound, it already keeps what another application has handed over to it.
-        let selector = LabelSelector::from_value(view.spec().cluster_selector())
-            .ok()
-            .filter(|_| view.root().is_some());
-        let may_run_in = |cluster: &&Value| {
-            bound.contains(meta::namespace(cluster))
-                || selector
-                    .as_ref()
-                    .is_some_and(|it| it.matches(|key| fleet_api::clusters::label(cluster, key)))
-        };
+        let may_run_in = live.may_run_in();
         let is_settled = Health::of(&live.source) == Health::Ready
             && !view.status().revision().correction().is_present()
             && view.status().revision().rendered_digest() == self.digest(name, &stored.ancestors).to_string();

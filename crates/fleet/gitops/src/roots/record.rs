@@ -88,7 +88,7 @@ pub(super) fn update(
         !it.holds.is_empty() || charts.any(|it| fleet_api::releases::is_stopped(it))
     });
     for &(directory, defined) in directories {
-        let earlier = Some(&stored).filter(|_| defined.is_none_or(|it| !it.is_read));
+        let earlier = defined.is_none_or(|it| !it.is_read).then_some(&stored);
         ancestors.extend(
             defined
                 .iter()

@@ -19,6 +19,7 @@ async fn follow(mut hub: Hub, files: &[(&str, String)], settings: &str, remedy: 
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "a table")]
 async fn the_remedies_for_flux_work() {
     let x = ks("x", "path: own");
     let release = |spec: &str, registry: &str| {
