@@ -52,6 +52,12 @@ const LICENCES: [&str; 14] = [
 ];
 /// Crates whose licence is taken for them alone. The MPL binds their own files, which we use unchanged; the README says so.
 const LICENCE_EXCEPTIONS: [(&str, &str); 1] = [("gotatun", "MPL-2.0")];
+/// The graph has only what is built for these. For WebAssembly, `getrandom` alone would bring Tokio.
+const PLATFORMS: [&str; 3] = [
+    "x86_64-unknown-linux-gnu",
+    "aarch64-unknown-linux-gnu",
+    "aarch64-apple-darwin",
+];
 /// Why a crate of WireGuard's stands in the graph twice.
 const GOTATUN_IS_BEHIND: &str = "gotatun's dependencies are behind; ends with its next releases";
 /// Crates that stand in our graph in several versions: why, and what ends it.
@@ -63,13 +69,16 @@ const DUPLICATES: &[(&str, &str)] = &[
     ("digest", GOTATUN_IS_BEHIND),
     ("getrandom", GOTATUN_IS_BEHIND),
     ("hmac", GOTATUN_IS_BEHIND),
-    ("r-efi", GOTATUN_IS_BEHIND),
     ("rand", GOTATUN_IS_BEHIND),
     ("rand_core", GOTATUN_IS_BEHIND),
     ("thiserror", GOTATUN_IS_BEHIND),
     ("thiserror-impl", GOTATUN_IS_BEHIND),
     ("rand_chacha", "oauth2 is behind; ends with its next release"),
     ("sha2", "oauth2 is behind; ends with its next release"),
+    (
+        "netlink-sys",
+        "route_manager, which tun-rs needs, is one behind; ends with its next release",
+    ),
     ("nix", GOTATUN_IS_BEHIND),
     ("granit-parser", "kube is one behind; ends with its next release"),
     ("synstructure", "asn1-rs is one behind; costs build time only"),
@@ -94,7 +103,6 @@ const DUPLICATES: &[(&str, &str)] = &[
         "untrusted",
         "aws-lc-rs and rustls-webpki differ; ends when they agree",
     ),
-    ("wasi", "mio and whoami differ; built for WebAssembly only"),
 ];
 /// The folders of `crates/` that import none of each other: products meet in API objects and in `app`.
 const PRODUCTS: [&str; 4] = ["edge", "fleet", "plane", "search"];
@@ -201,12 +209,8 @@ fn text(value: &Value) -> String {
 
 impl Graph {
     fn read() -> anyhow::Result<Self> {
-        let metadata = shell::output(&mut shell::cargo(&[
-            "metadata",
-            "--format-version",
-            "1",
-            "--locked",
-        ]))?;
+        let mut command = shell::cargo(&["metadata", "--format-version", "1", "--locked"]);
+        let metadata = shell::output(command.args(PLATFORMS.map(|it| format!("--filter-platform={it}"))))?;
         Self::new(&serde_json::from_str(&metadata)?)
     }
 

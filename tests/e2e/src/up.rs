@@ -151,8 +151,8 @@ impl Up {
     /// # Panics
     /// When it cannot be started.
     pub fn try_ours(&self, line: &[&str]) -> Result<String, String> {
-        let (verb, rest) = line.split_first().expect("a command");
-        let output = tombolo(&self.bench, &[verb])
+        let (verb, rest) = line.split_at(if line[0] == "source" { 2 } else { 1 });
+        let output = tombolo(&self.bench, verb)
             .env("TOMBOLO_KUBECTL", self.bench.realkube.join("bin/kubectl"))
             .arg("--data-dir")
             .arg(self.data())

@@ -212,7 +212,7 @@ fn set_patch(live: &Value, spec: &Value) -> Result<Value, String> {
             [&live["spec"][field], &spec[field], removed].map(|it| Vec::from_iter(strings(it)));
         if let Some(unknown) = removed.iter().find(|it| !all.contains(it)) {
             return Err(format!(
-                "--include {unknown}: spec.exclude has only {}",
+                "cannot include {unknown:?}: spec.exclude has only {}",
                 json!(all)
             ));
         } else if !added.is_empty() || !removed.is_empty() {
