@@ -168,6 +168,15 @@ pub(super) async fn applications(source: &Arc<Source>, location: &Location) -> R
         summary::no_applications(&snapshot),
         location,
     );
+    // The rows lack an application that was held from the start.
+    let unsynced = snapshot
+        .sources
+        .iter()
+        .filter(|it| roots::sync_status(it).health == Health::Error)
+        .count();
+    if unsynced > 0 && page.status.as_ref().is_none_or(|it| it.health != Health::Error) {
+        page.status = Some(Health::Error.status(format!("{unsynced} not synced")));
+    }
     page.sections
         .push(Section::new("Roots", roots::tree(&snapshot, &report, location)));
     Ok(page)

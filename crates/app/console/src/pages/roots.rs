@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use fleet_api::kstatus;
 use fleet_api::roots::{Outline, Written, definition_title};
 use fleet_api::sources::{self, EXCLUDED, MODIFIED, SUSPENDED, SYNCED};
 use fleet_status::overview::{self, Report, Snapshot, text};
@@ -34,6 +35,14 @@ pub(super) fn sync_status(source: &Value) -> Status {
                 .status(problems::humanize(reason))
                 .note(text(&synced["message"]))
         }
+    }
+}
+
+fn readiness(root: &Value) -> Status {
+    match kstatus::Health::of(root) {
+        kstatus::Health::Ready => Health::Ok.status("Ready"),
+        kstatus::Health::Reconciling => Health::Busy.status("Updating"),
+        kstatus::Health::Stalled => Health::Error.status("Not ready"),
     }
 }
 
@@ -142,8 +151,12 @@ pub(super) fn tree(snapshot: &Snapshot, report: &Report, location: &Location) ->
                 link(meta::name(source), href::application(source)),
             ),
             definition_title(source).into(),
-            sync_status(source).into(),
-            application.map_or("".into(), |it| it.status.clone().into()),
+            sync_status(source).note("").into(),
+            match application {
+                Some(it) => it.status.clone().into(),
+                None if view(source).is_root() => readiness(source).into(),
+                None => "".into(),
+            },
             application.map_or("".into(), |it| it.meter()),
             view(source).status().revision().name().into(),
         ]

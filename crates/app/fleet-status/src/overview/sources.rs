@@ -88,8 +88,32 @@ fn unreported(source: &Value) -> Option<Problem> {
     })
 }
 
+/// Lists the applications that a root excludes.
+fn exclusion(snapshot: &Snapshot, (namespace, root): (&str, &str), names: Vec<String>) -> Problem {
+    let summary = format!(
+        "Source {namespace}/{root} excludes {} application(s), and neither updates nor deletes their objects",
+        names.len()
+    );
+    let found = snapshot.sources.iter().find(|it| key(it) == (namespace, root));
+    let entries = Vec::from_iter(found.iter().flat_map(|it| Source::view(it).spec().exclude()));
+    let mut problem = Problem {
+        causes: names.clone(),
+        ..Problem::new(Severity::Warning, "SourceExcluded", "Source", names, summary)
+    };
+    let flags = if entries.is_empty() {
+        "NAME".to_owned()
+    } else {
+        entries.join(" --include ")
+    };
+    problem.hint(
+        "Deliver them again",
+        format!("tombolo source set {root} -n {namespace} --include {flags}"),
+    );
+    problem
+}
+
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
-    let (mut all, mut excluded) = (Vec::new(), Vec::new());
+    let (mut all, mut excluded) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     let subscriptions = BTreeMap::from_iter(snapshot.subscriptions.iter().map(|it| (key(it), it)));
     for (depth, source) in source_tree(snapshot.sources.iter().map(|it| &**it)) {
         let (name, synced) = (qualified_name(source), condition(source, SYNCED));
@@ -135,7 +159,11 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
         let (severity, purpose, command) = match text(&synced["reason"]) {
             SYNCED => continue,
             EXCLUDED => {
-                excluded.push(name);
+                let root = (
+                    meta::namespace(source),
+                    Source::view(source).root().unwrap_or_default(),
+                );
+                excluded.entry(root).or_default().push(name);
                 continue;
             }
             SUSPENDED if meta::annotation(source, application::source::roots::HANDING_BACK).is_some() => {
@@ -173,18 +201,11 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
         problem.hint(purpose, format!("tombolo source {command} {}", cli_args(source)));
         problems.push(problem);
     }
-    if !excluded.is_empty() {
-        let summary = format!(
-            "excluded by their roots, and neither updated nor deleted: {}",
-            excluded.join(", ")
-        );
-        let mut problem = Problem::new(Severity::Warning, "SourceExcluded", "Source", excluded, summary);
-        problem.hint(
-            "Deliver one again",
-            "tombolo source set ROOT --include NAME".to_owned(),
-        );
-        problems.push(problem);
-    }
+    problems.extend(
+        excluded
+            .into_iter()
+            .map(|(root, names)| exclusion(snapshot, root, names)),
+    );
     all
 }
 

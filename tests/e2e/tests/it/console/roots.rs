@@ -1,6 +1,6 @@
 //! A root and its applications, in the browser.
 
-use e2e::{Bench, Browser, Up, wait_for};
+use e2e::{Bench, Browser, ENTER, Up, wait_for};
 
 use super::{LIMIT, check_page, login_in};
 
@@ -58,8 +58,10 @@ fn a_root_has_a_tree_and_an_application_its_definition() {
     browser.open(&login);
     browser.open(&format!("{origin}/applications"));
     browser.await_text("#roots", "platform.web");
+    browser.await_text("#heading .error", "1 not synced");
     check_page(&browser, "roots");
-    browser.follow("platform");
+    let root = "a[href$='/platform']";
+    browser.press(root, ENTER);
     for (name, expected) in [
         ("web", "flux-system/web Synced Available"),
         ("legacy", "Excluded"),
@@ -89,7 +91,7 @@ fn a_root_has_a_tree_and_an_application_its_definition() {
     browser.await_text("#source .ok", "Synced");
     has_no_secret();
     check_page(&browser, "root-application");
-    browser.follow("platform");
+    browser.press(root, ENTER);
     browser.follow("platform.apps");
     browser.await_text("#releases", "replicas: 3");
     has_no_secret();
