@@ -125,7 +125,7 @@ mod tests {
             let mut params = rcgen::CertificateParams::new(["n1".to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, name);
             let pem = params
-                .serialize_request(&KeyPair::generate().unwrap())
+                .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
                 .unwrap()
                 .pem()
                 .unwrap();

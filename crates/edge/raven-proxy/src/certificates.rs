@@ -148,7 +148,7 @@ async fn request_certificate(agent: &Agent, desired: &CertificateSpec) -> Result
     params
         .distinguished_name
         .push(DnType::CommonName, desired.common_name);
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let request = json!({
         "apiVersion": CSRS.api_version(), "kind": CSRS.kind, "metadata": {"generateName": "raven-"},
         "spec": {

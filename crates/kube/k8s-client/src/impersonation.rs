@@ -90,7 +90,8 @@ impl Client {
         }
         let mut added = HeaderMap::new();
         for (name, value) in std::iter::once((USER, &user)).chain(groups.iter().map(|it| (GROUP, it))) {
-            let value = HeaderValue::try_from(*value).map_err(|_| IdentityError::InvalidHeader.of(user))?;
+            let value = HeaderValue::from_bytes(value.as_bytes())
+                .map_err(|_| IdentityError::InvalidHeader.of(user))?;
             added.append(name, value);
         }
         let mut client = self.clone().with_headers(move |headers| {

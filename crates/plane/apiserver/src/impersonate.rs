@@ -201,7 +201,7 @@ mod tests {
     async fn check(pairs: &[(&'static str, &str)], expected: &str) {
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
-            headers.append(*name, HeaderValue::from_str(value).unwrap());
+            headers.append(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
         }
         let actual = match apply(&rbac(), UserInfo::anonymous(), &mut headers).await {
             Ok(user) => {

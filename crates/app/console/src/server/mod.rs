@@ -331,7 +331,7 @@ fn redirect(url: &str, cookies: impl IntoIterator<Item = String>) -> Response<Bo
     let mut response = respond::bytes(StatusCode::SEE_OTHER, "text/plain", Bytes::new());
     let cookies = cookies.into_iter().map(|it| (header::SET_COOKIE, it));
     for (name, value) in cookies.chain([(header::LOCATION, url.to_owned())]) {
-        if let Ok(value) = HeaderValue::try_from(value) {
+        if let Ok(value) = HeaderValue::try_from(value.into_bytes()) {
             response.headers_mut().append(name, value);
         }
     }

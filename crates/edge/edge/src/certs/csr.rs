@@ -52,7 +52,8 @@ impl CsrSpec {
     /// # Errors
     /// If the request cannot be created.
     pub async fn submit(&self, client: &Client) -> Result<PendingCsr, BoxError> {
-        let key = KeyPair::generate()?;
+        // The request names ECDSA with SHA-256 as its signature algorithm.
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let usage = match self.names.len() + self.addresses.len() {
             0 => "client auth",
             _ => "server auth",
@@ -204,7 +205,9 @@ mod tests {
                     .collect(),
                 ..CsrSpec::default()
             };
-            let bytes = csr_spec.encode(&KeyPair::generate().unwrap()).unwrap();
+            let bytes = csr_spec
+                .encode(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap();
             let (rest, request) = X509CertificationRequest::from_der(&bytes).unwrap();
             assert!(rest.is_empty());
             request.verify_signature().unwrap();

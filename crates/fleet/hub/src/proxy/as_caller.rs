@@ -57,9 +57,9 @@ pub(super) fn member_path(
 
 pub(super) fn impersonation(user: &UserInfo) -> Result<Vec<(HeaderName, HeaderValue)>, ApiError> {
     let groups = user.groups.iter().map(|group| ("impersonate-group", group));
-    let header = |(header, name): (&'static str, &String)| match HeaderValue::try_from(format!(
-        "{IDENTITY_PREFIX}{name}"
-    )) {
+    let header = |(header, name): (&'static str, &String)| match HeaderValue::try_from(
+        format!("{IDENTITY_PREFIX}{name}").into_bytes(),
+    ) {
         // HTTP drops trailing whitespace, which would leave somebody else's name.
         Ok(value) if name.trim_end() == name => Ok((HeaderName::from_static(header), value)),
         Ok(_) | Err(_) => Err(ApiError::bad_request(format!(
@@ -106,6 +106,12 @@ mod tests {
             headers
                 .iter()
                 .any(|(name, value)| name == "impersonate-group" && value == "tombolo:hub:system:masters")
+        );
+        let headers = impersonation(&UserInfo::new("zoë", &["équipe"])).unwrap();
+        assert!(
+            headers
+                .iter()
+                .any(|it| it.1.as_bytes() == "tombolo:hub:zoë".as_bytes())
         );
         for (name, group) in [("ann ", "dev"), ("ann", "dev\t"), ("a\nb", "dev")] {
             assert_eq!(

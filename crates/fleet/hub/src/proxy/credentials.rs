@@ -96,7 +96,7 @@ impl Credentials {
 }
 
 fn header_value(name: &str, text: &str) -> Result<HeaderValue, ApiError> {
-    let mut value = HeaderValue::try_from(text).map_err(|_| {
+    let mut value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| {
         ApiError::bad_request(format!(
             "extra {name:?} contains characters that are not allowed in a header"
         ))

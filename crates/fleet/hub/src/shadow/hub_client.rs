@@ -291,7 +291,7 @@ impl HubClient {
         }
         for (name, value) in pairs {
             let header = HeaderName::try_from(format!("impersonate-{name}")).ok();
-            let Some((header, value)) = header.zip(HeaderValue::try_from(value).ok()) else {
+            let Some((header, value)) = header.zip(HeaderValue::from_bytes(value.as_bytes()).ok()) else {
                 let text = format!(
                     "cannot impersonate {:?}: its {name} is not a valid header",
                     user.name

@@ -49,17 +49,17 @@ struct Servers {
 }
 
 fn tls(address: &str) -> Tls {
-    let ca_key = rcgen::KeyPair::generate().expect("a key");
+    let ca_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = rcgen::CertificateParams::new(Vec::new()).expect("valid SANs");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let ca = params.self_signed(&ca_key).expect("a certificate");
     let issuer = rcgen::Issuer::new(params, ca_key);
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let certificate = rcgen::CertificateParams::new(vec![address.to_owned()])
         .expect("valid SANs")
         .signed_by(&key, &issuer)
         .expect("a certificate");
-    let client_key = rcgen::KeyPair::generate().expect("a key");
+    let client_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let client = rcgen::CertificateParams::new(Vec::new())
         .expect("valid SANs")
         .signed_by(&client_key, &issuer)

@@ -10,7 +10,7 @@ use crate::server::{Identity, Options, Server, client, echo, error_chain, rerun_
 
 #[tokio::test]
 async fn an_x509_v1_client_certificate_is_sent_if_its_key_matches() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut der = CertificateParams::default()
         .self_signed(&key)
         .unwrap()
@@ -30,7 +30,10 @@ async fn an_x509_v1_client_certificate_is_sent_if_its_key_matches() {
     let server = Server::start_echo().await;
     let echoed = server.client(user(&key)).await.get_path("/").await.unwrap();
     assert_eq!(echoed["certificate"], STANDARD.encode(&der));
-    let mismatched = client(server.cluster(json!({})), user(&KeyPair::generate().unwrap()));
+    let mismatched = client(
+        server.cluster(json!({})),
+        user(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()),
+    );
     let error = mismatched.await.unwrap_err();
     assert!(
         error.ends_with("the client key does not match the client certificate"),
@@ -41,7 +44,7 @@ async fn an_x509_v1_client_certificate_is_sent_if_its_key_matches() {
 fn self_signed(name: &str, change: fn(&mut CertificateParams)) -> Identity {
     let (mut params, key) = (
         CertificateParams::new([name.to_owned()]).unwrap(),
-        KeyPair::generate().unwrap(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
     );
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     change(&mut params);

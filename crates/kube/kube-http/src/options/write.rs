@@ -1,7 +1,10 @@
 //! The options of create, update and patch requests.
 
+use std::sync::LazyLock;
+
 use builtin_kinds::Problems;
 use machinery::ApiError;
+use regex::Regex;
 use serde_json::Value;
 
 use super::{into_result, parse_dry_run};
@@ -114,8 +117,9 @@ fn check_manager(manager: &str, problems: &mut Problems) {
 
 /// Mirrors Go's `unicode.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
 fn is_printable(c: char) -> bool {
-    // `escape_debug` escapes unprintable characters, quotes, the backslash and a leading combining mark.
-    c == ' ' || c.is_ascii_graphic() || !c.is_ascii() && !format!("a{c}").escape_debug().any(|c| c == '\\')
+    static VISIBLE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"[\pL\pM\pN\pP\pS]").expect("it is valid"));
+    c == ' ' || c.is_ascii_graphic() || !c.is_ascii() && VISIBLE.is_match(c.encode_utf8(&mut [0; 4]))
 }
 
 #[cfg(test)]

@@ -129,14 +129,14 @@ fn backend_request(
     })
 }
 
-/// Sets the user's identity in the headers that `extension-apiserver-authentication` announces.
+/// Sets the user's identity in the headers that `extension-apiserver-authentication` announces. As text, `http` takes only ASCII.
 pub(super) fn with_user_headers(mut request: Builder, user: &UserInfo) -> Builder {
-    request = request.header("x-remote-user", &user.name);
+    request = request.header("x-remote-user", user.name.as_bytes());
     if !user.uid.is_empty() {
-        request = request.header("x-remote-uid", &user.uid);
+        request = request.header("x-remote-uid", user.uid.as_bytes());
     }
     for group in &user.groups {
-        request = request.header("x-remote-group", group);
+        request = request.header("x-remote-group", group.as_bytes());
     }
     for (key, values) in &user.extra {
         let mut name = "x-remote-extra-".to_owned();
@@ -147,7 +147,7 @@ pub(super) fn with_user_headers(mut request: Builder, user: &UserInfo) -> Builde
             }
         }
         for value in values {
-            request = request.header(&name, value);
+            request = request.header(&name, value.as_bytes());
         }
     }
     request

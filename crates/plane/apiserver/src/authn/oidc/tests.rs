@@ -22,7 +22,7 @@ struct Signer {
 
 impl Signer {
     fn new() -> Self {
-        let pair = rcgen::KeyPair::generate().unwrap();
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let jwk = TokenKeys::from_pem(&pair.serialize_pem(), "", &[])
             .unwrap()
             .jwks()["keys"][0]

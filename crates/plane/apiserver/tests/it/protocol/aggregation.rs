@@ -77,7 +77,7 @@ fn self_signed_certificate(name: &str, expiry_year: i32) -> Identity {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     Identity {
         certificate_pem: params.self_signed(&key).unwrap().pem(),
         key_pem: Secret::new(key.serialize_pem()),

@@ -188,7 +188,7 @@ impl WatchEvents {
 
 /// Returns a CSR's `spec.request` for a new key.
 pub(crate) fn signing_request() -> String {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let request = rcgen::CertificateParams::default().serialize_request(&key);
     BASE64_STANDARD.encode(request.unwrap().pem().unwrap())
 }
