@@ -478,6 +478,7 @@ async fn run_in_member(verb: &str, args: MemberArgs) -> Result<(), Failure> {
 async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let helm = helm::Helm::new(helm::Options::default());
     let mut options = PlanOptions {
+        shared: std::sync::Arc::default(),
         helm: Some(helm.clone()),
         placement: roles::placement_config(args.scheduler_config.as_deref()).map_err(Failure::usage)?,
         custom_kinds: args.replica_path,

@@ -8,7 +8,6 @@ use fleet_api::feed::HELM_CHART;
 use fleet_api::releases::{Release, chart_name};
 use fleet_api::rollouts::ClusterGate;
 use fleet_api::roots::Terms;
-use fleet_api::sources::Source;
 use machinery::meta;
 use serde_json::Value;
 
@@ -60,17 +59,6 @@ pub struct Application {
 
 /// The kinds and names of objects.
 pub type Lookups = BTreeSet<(String, Id)>;
-
-/// Returns whether a root excludes a definition, by its own name or by that of its Source.
-pub fn is_excluded(root: &Value, source: &str, definition: &Value) -> bool {
-    Source::view(root).spec().exclude().iter().any(|it| it == source)
-        || fleet_api::roots::is_excluded(
-            root,
-            meta::kind(definition),
-            meta::namespace(definition),
-            meta::name(definition),
-        )
-}
 
 /// Returns the kind and name under which an object is delivered, and whether a mark of its own keeps it when it is removed.
 pub fn guard(object: &Value) -> (&str, String, bool) {
@@ -177,7 +165,7 @@ impl Content {
 }
 
 /// What one definition yields.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Part {
     /// Of a release, the first is its HelmChart.
     pub objects: Vec<Object>,

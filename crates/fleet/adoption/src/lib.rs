@@ -4,6 +4,7 @@
 
 mod application;
 pub mod argocd;
+mod exclusion;
 pub mod fields;
 mod finding;
 pub mod flux;
@@ -12,7 +13,8 @@ pub mod parents;
 pub mod request;
 mod scope;
 
-pub use crate::application::{Application, Content, Lookups, Part, Tree, guard, is_excluded};
+pub use crate::application::{Application, Content, Lookups, Part, Tree, guard};
+use crate::exclusion::is_excluded;
 pub use crate::finding::{Describe, Finding, Findings, Remedy};
 pub use crate::object::{Fingerprint, Id, Interner, Object};
 pub use crate::request::{Built, Request};

@@ -7,6 +7,12 @@ use crate::desired::Desired;
 use crate::plan::ObjectId;
 use crate::{fields, namespaces, step};
 
+/// Undoes the edits of the fields that an object leaves to its cluster once it is created.
+pub fn keep_ignored_fields(planned: &mut Value, delivered: &Value) {
+    let pointers = Vec::from_iter(crate::fields::ignored(planned).map(str::to_owned));
+    crate::fields::copy_all(planned, delivered, &pointers);
+}
+
 /// Returns the configuration that takes over a live object, without the marker annotations.
 pub fn configuration(object: Value, live: &Value) -> Value {
     let mut object = Desired::new(object, &ObjectKey::new("", "")).object;

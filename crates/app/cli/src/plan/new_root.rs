@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use adoption::{Describe as _, Finding, Findings, Object};
 use application::plan::masked;
@@ -161,8 +162,13 @@ pub(super) async fn dry_run(
         ));
     }
     let (quiet, count) = (hub.clone().with_warnings(|_| {}), all.planned.len());
-    let planning = Box::pin(Preview::new(&quiet, &root, &all, options.for_plan()));
-    let mut preview = during(|| format!("Planning {count} application(s)"), planning).await?;
+    let done = AtomicUsize::default();
+    let planning = Box::pin(Preview::new(&quiet, &root, &all, options.for_plan(), &done));
+    let mut preview = during(
+        || format!("Planning application {} of {count}", done.load(Ordering::Relaxed)),
+        planning,
+    )
+    .await?;
     let plan = std::mem::take(&mut preview.plan);
     let (surveyed, report) = during(
         || format!("Comparing {count} application(s) with the clusters"),

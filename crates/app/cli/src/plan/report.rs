@@ -203,9 +203,10 @@ impl Report {
                 match &change.kind {
                     ChangeKind::Added => totals.added += 1,
                     ChangeKind::Removed | ChangeKind::RemovedAfter(_) => totals.removed += 1,
-                    ChangeKind::Changed(_) | ChangeKind::Moved(_) | ChangeKind::Stays(_) => {
-                        totals.changed += 1
-                    }
+                    ChangeKind::Changed(_)
+                    | ChangeKind::Moved(_)
+                    | ChangeKind::Released
+                    | ChangeKind::Stays(_) => totals.changed += 1,
                 }
                 let replicas = cluster.replicas.iter().filter(|it| it.has_changes());
                 scaled -= replicas.filter(|it| it.feed.is_same(&change.object)).count();
@@ -471,6 +472,12 @@ fn print_object(change: &ObjectChange, title: &str, out: &mut (dyn Write + Send)
             return Ok(writeln!(out, "  - {title}, after {}", receivers.join(", "))?);
         }
         ChangeKind::Moved(owner) => return Ok(writeln!(out, "  > {title} moves to {owner}")?),
+        ChangeKind::Released => {
+            return Ok(writeln!(
+                out,
+                "  > {title} stays, unmanaged, because it is marked against deletion"
+            )?);
+        }
         ChangeKind::Stays(content) => {
             return Ok(writeln!(out, "  > {title} stays while it holds {content}")?);
         }
@@ -536,6 +543,7 @@ fn changes_to_value(changes: &[ObjectChange]) -> Value {
                 value["change"] = json!("moved");
                 value["to"] = json!(owner);
             }
+            ChangeKind::Released => value["change"] = json!("stays"),
             ChangeKind::Stays(content) => {
                 value["change"] = json!("stays");
                 value["holds"] = content.to_value();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use adoption::{Describe as _, Findings};
 use application::plan::{Intent, Plan, PlanOptions, Sibling, plan};
@@ -94,11 +95,13 @@ pub(super) struct Preview<'a> {
 }
 
 impl<'a> Preview<'a> {
+    /// `done` counts the applications whose plan has begun.
     pub(super) async fn new(
         hub: &Hub,
         root: &Value,
         all: &'a Applications,
         mut options: PlanOptions,
+        done: &AtomicUsize,
     ) -> Result<Self, Error> {
         let (mut preview, mut changed) = (
             Self {
@@ -155,6 +158,7 @@ impl<'a> Preview<'a> {
                 options.subscribe = Some(subscribe);
                 plan(&hub, objects, Intent::Apply, &options).await
             };
+            done.fetch_add(1, Ordering::Relaxed);
             match Box::pin(planned).await {
                 Ok(plan) if plan.subscriptions.is_empty() => {}
                 Ok(plan) => {
@@ -229,7 +233,7 @@ pub async fn plan_checkout(
         ));
     }
     let all = gitops::expand_checkout(hub, root, directory, context).await?;
-    let preview = Preview::new(hub, root, &all, options).await?;
+    let preview = Preview::new(hub, root, &all, options, &AtomicUsize::default()).await?;
     preview.warnings.iter().for_each(|it| hub.warn(&it.to_string()));
     if matches!(format, PlanFormat::Other(Format::Table | Format::Wide)) {
         preview.print_tree(&all, |it| it.state != State::Unchanged, out)?;

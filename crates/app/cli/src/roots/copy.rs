@@ -341,6 +341,26 @@ impl Copies {
     }
 }
 
+/// Returns the copies of Argo CD's Secrets in a namespace that are not among those `found` now. With a longer prefix, one would win.
+async fn stale_credentials(
+    hub: &Hub,
+    root: &Value,
+    namespace: &str,
+    found: &BTreeMap<String, Value>,
+) -> Result<Vec<Arc<Value>>, Error> {
+    let selector = format!("{ROOT}={},{FOR_NAMESPACE}={namespace}", meta::name(root));
+    let listed = hub
+        .client
+        .objects(&SECRETS, Some(meta::namespace(root)), &selector)
+        .await;
+    let mut all = listed.map_err(Error::hub("cannot list the root's copies"))?;
+    all.retain(|it| {
+        let original = meta::annotation(it, FOR_NAME).map(|name| format!("secret/{namespace}/{name}"));
+        secret_type(it).is_some() && original.is_some_and(|it| !found.contains_key(&it))
+    });
+    Ok(all)
+}
+
 /// Returns the copies that [`copy`] would write for an object.
 pub(crate) async fn preview_copies(hub: &Hub, root: &Value, object: &str) -> Result<Vec<Value>, Error> {
     Ok(Copies::read(hub, root, object, &CopyOptions::default())
@@ -369,6 +389,7 @@ pub async fn copy(
     let (namespace, live) = (super::namespace(hub, name)?, super::get(hub, name).await?);
     let planned = json!({"metadata": {"namespace": namespace, "name": name.name}, "spec": {"path": options.path, "clusterSelector": {}}});
     let (root, mut all, mut failures) = (live.as_ref().unwrap_or(&planned), Vec::new(), Failures::default());
+    let mut stale = Vec::new();
     if let Some(namespace) = &options.argocd_namespace {
         let found = argocd_repositories::find(hub, &clusters(hub, root, options).await?, namespace).await;
         let found = found.map_err(|it| unreadable(&it))?;
@@ -376,6 +397,9 @@ pub async fn copy(
             hub.warn(&format!(
                 "no cluster has Argo CD's repository Secrets in the namespace {namespace}"
             ));
+        }
+        if options.selector.is_none() && !found.is_empty() {
+            stale = stale_credentials(hub, root, namespace, &found).await?;
         }
         objects.extend(found.into_keys());
     }
@@ -386,6 +410,12 @@ pub async fn copy(
     failures.finish()?;
     for copies in all {
         copies.write(hub, options, out).await?;
+    }
+    for copy in stale {
+        let (name, options) = (meta::name(&copy), DeleteOptions::background());
+        let deleted = hub.client.delete(&SECRETS, namespace, name, &options).await;
+        deleted.map_err(Error::hub(format!("cannot delete Secret {name}")))?;
+        writeln!(out, "secret/{name} deleted, because Argo CD no longer has it")?;
     }
     if live.is_some() {
         change(hub, name, Operation::Sync { force: false, now }, DryRunMode::No).await?;

@@ -151,6 +151,10 @@ impl Translator {
             walk.run(top);
         }
         walk.yield_root_path();
+        walk.result
+            .trees
+            .values_mut()
+            .for_each(|it| crate::exclusion::keep_namespaces(root, it));
         Ok(walk.result)
     }
 

@@ -40,9 +40,10 @@ fn providers<'a>(
     all
 }
 
-/// A tenant's releases depend on all RBAC objects, and a release that is not delivered changes what a health check of it means.
+/// A tenant's releases depend on all RBAC objects, and what is not delivered may change a health check, or keep a Namespace.
 fn is_plain(application: &Application) -> bool {
     !application.ancestors.is_empty()
+        && application.content.parts.iter().all(|it| it.skipped.is_empty())
         && application.content.terms.service_account.is_none()
         && application
             .content

@@ -138,9 +138,11 @@ pub(super) fn build(
                 meta::namespace(definition)
             )))
         } else if spec["decryption"].is_object() {
-            Stop::Hold(held(
-                "give the root its keys with --decryption-secret, or set spec.decryption.secretRef",
-            ))
+            Stop::Hold(held(&format!(
+                "give the root its keys with --decryption-secret, whose value `tombolo source copy {} secret/flux-system/NAME` prints \
+                 for the Secret in Flux's --sops-age-secret; or set spec.decryption.secretRef",
+                meta::name(scope.root)
+            )))
         } else {
             Stop::Hold(held("the Kustomization needs spec.decryption"))
         });

@@ -574,6 +574,7 @@ impl Walk<'_> {
             }
             application.content.finish();
         }
+        crate::exclusion::keep_namespaces(self.root, &mut self.tree);
         context::add(
             &mut self.tree,
             &self.inventory,

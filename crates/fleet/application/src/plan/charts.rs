@@ -1,7 +1,8 @@
 //! Adds the objects of the charts that change to a plan, as `helm template` renders them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use clock::MutexExt as _;
 use fleet_api::apps::HelmChart;
 use fleet_api::chart_archive;
 use fleet_api::clusters::ManagedCluster;
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::compare::{ChangeKind, ClusterChange, Interner, Payloads, changes_between, loses_data};
 use super::dry_run::HubObjects;
-use super::{Note, Sibling, SubscriptionPlan};
+use super::{Note, SharedWork, Sibling, SubscriptionPlan};
 
 const MAX_NAMED_CLUSTERS: usize = 5;
 
@@ -31,7 +32,7 @@ pub(super) struct Renderer<'a> {
     pub(super) payloads: &'a Payloads,
     /// The hub does not have their new charts yet.
     pub(super) siblings: &'a [Sibling],
-    pub(super) rendered: BTreeMap<String, Result<Vec<Value>, String>>,
+    pub(super) shared: &'a SharedWork,
 }
 
 impl Renderer<'_> {
@@ -108,11 +109,12 @@ impl Renderer<'_> {
             version
         ])
         .to_string();
-        if !self.rendered.contains_key(&key) {
-            let objects = self.template(chart, version).await;
-            self.rendered.insert(key.clone(), objects);
+        if let Some(known) = self.shared.rendered.locked().get(&key) {
+            return known.clone();
         }
-        self.rendered[&key].clone()
+        let objects = self.template(chart, version).await;
+        self.shared.rendered.locked().insert(key, objects.clone());
+        objects
     }
 
     async fn template(&self, chart: &Value, version: Option<&str>) -> Result<Vec<Value>, String> {

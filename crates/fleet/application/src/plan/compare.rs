@@ -114,6 +114,8 @@ pub enum ChangeKind {
     RemovedAfter(Vec<String>),
     /// It stays in the cluster, for this other Subscription.
     Moved(String),
+    /// It leaves the Subscription and stays in the cluster, because it is marked against deletion.
+    Released,
     /// A Namespace that leaves the Subscription, but is not deleted while it holds this object.
     Stays(Feed),
     Changed(Vec<Field>),
@@ -310,7 +312,20 @@ impl Comparison<'_> {
                 });
             }
         }
+        for (key, content) in &mut new {
+            if let (Content::Full(planned), Some(Content::Full(delivered))) = (content, old.get(key)) {
+                deployer::preview::keep_ignored_fields(planned, delivered);
+            }
+        }
         let mut objects = object_changes(&old, &new);
+        for change in objects.iter_mut().filter(|it| it.kind == ChangeKind::Removed) {
+            if old[&identity(&change.object)]
+                .visible()
+                .is_some_and(|it| is_marked(&it))
+            {
+                change.kind = ChangeKind::Released;
+            }
+        }
         let staying = old.iter().filter_map(|(key, it)| {
             let is_kept = || it.visible().is_some_and(|it| is_marked(&it));
             (!new.contains_key(key) && is_kept()).then_some(it)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use clock::MutexExt as _;
 use distribution::Feed;
 use fleet_api::apps::HelmChart;
 use fleet_client::Hub;
@@ -46,10 +47,7 @@ impl Finder<'_> {
                 continue;
             }
             let compared = async {
-                let theirs = self
-                    .descriptions(name)
-                    .await
-                    .map_err(|it| Chain(&it).to_string())?;
+                let theirs = self.descriptions(name).await?;
                 let own = contents(own, &shared, renderer.as_deref_mut()).await?;
                 let theirs = contents(&theirs, &shared, renderer.as_deref_mut()).await?;
                 Ok::<_, String>(differing(&shared, &own, &theirs))
@@ -69,18 +67,29 @@ impl Finder<'_> {
     }
 
     /// Returns the Descriptions that a Subscription has after the edit and its commit.
-    async fn descriptions(&self, name: &str) -> Result<Vec<Arc<Value>>, Error> {
+    async fn descriptions(&self, name: &str) -> Result<Vec<Arc<Value>>, String> {
         let is_named = |it: &Value| meta::namespaced_name(it) == name;
-        if let Some(sibling) = self.options.siblings.iter().find(|it| is_named(&it.source))
-            && let Some(planned) = self.plan_sibling(sibling, None).await?.descriptions.remove(name)
-        {
-            return Ok(planned);
+        let failed = |error: Error| Chain(&error).to_string();
+        if let Some(sibling) = self.options.siblings.iter().find(|it| is_named(&it.source)) {
+            let known = &self.options.shared.descriptions;
+            if !known.locked().contains_key(name) {
+                let planned = self.plan_sibling(sibling, None).await.map_err(failed);
+                known.locked().insert(
+                    name.to_owned(),
+                    planned.map(|mut it| it.descriptions.remove(name)),
+                );
+            }
+            if let Some(planned) = known.locked()[name].clone()? {
+                return Ok(planned);
+            }
         }
         let Some(subscription) = self.hub_objects.subscriptions.iter().find(|it| is_named(it)) else {
             return Ok(Vec::new());
         };
-        let live = read_live_state(self.hub, subscription).await?;
-        Ok(simulate(subscription, &live, self.hub_objects, self.config)?.1)
+        let live = read_live_state(self.hub, subscription).await.map_err(failed)?;
+        Ok(simulate(subscription, &live, self.hub_objects, self.config)
+            .map_err(failed)?
+            .1)
     }
 
     /// The recursion ends, because a sibling is planned without its own siblings.

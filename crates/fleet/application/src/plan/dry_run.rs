@@ -273,9 +273,9 @@ pub(super) fn simulate(
                 .is_some_and(|team| team.contains(it))
     };
     for cluster in &mut clusters {
-        cluster
-            .objects
-            .retain(|it| it.kind != ChangeKind::Removed || !is_provided(&it.object));
+        cluster.objects.retain(|it| {
+            !matches!(it.kind, ChangeKind::Removed | ChangeKind::Released) || !is_provided(&it.object)
+        });
     }
     let plan = SubscriptionPlan {
         namespace: parsed.namespace.clone(),

@@ -189,7 +189,7 @@ fn lines_of_changes(plan: &SubscriptionPlan) -> Vec<String> {
             match &change.kind {
                 ChangeKind::Added => words.push(format!("+{}", change.object.kind)),
                 ChangeKind::Moved(_) => unreachable!("a simulation has no moves"),
-                ChangeKind::Stays(_) => words.push(format!("={}", change.object.kind)),
+                ChangeKind::Released | ChangeKind::Stays(_) => words.push(format!("={}", change.object.kind)),
                 ChangeKind::Removed | ChangeKind::RemovedAfter(_) => {
                     words.push(format!("-{}", change.object.kind))
                 }

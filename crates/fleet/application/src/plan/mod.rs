@@ -24,7 +24,8 @@ pub use self::remaining::Sibling;
 pub use self::render::{Rendered, masked, render};
 pub use deployer::contents::expand_all;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use distribution::cleanup::protection::{self, InUse};
 use distribution::dividing::replicas::CustomKind;
@@ -76,7 +77,19 @@ pub struct PlanOptions {
     pub siblings: Vec<Sibling>,
     /// Renders the charts that change. Without it, a plan shows only their HelmCharts and values.
     pub helm: Option<helm::Helm>,
+    pub shared: Arc<SharedWork>,
 }
+
+/// What the plans of one commit's applications need of each other, so that each computes it once.
+#[derive(Debug, Default)]
+pub struct SharedWork {
+    /// The objects of charts, by all that decides them.
+    rendered: Mutex<BTreeMap<String, Result<Vec<Value>, String>>>,
+    /// The planned Descriptions of each sibling that changes.
+    descriptions: Mutex<BTreeMap<String, SiblingPlan>>,
+}
+
+type SiblingPlan = Result<Option<Vec<Arc<Value>>>, String>;
 
 /// Everything that an edit would change.
 #[derive(Debug, Default)]
@@ -90,7 +103,7 @@ pub struct Plan {
 }
 
 /// The planned Descriptions of each Subscription, by `NAMESPACE/NAME`.
-type Descriptions = std::collections::BTreeMap<String, Vec<Arc<Value>>>;
+type Descriptions = BTreeMap<String, Vec<Arc<Value>>>;
 
 /// Returns what an edit would change for each affected Subscription: its clusters, replica counts and object fields.
 ///
@@ -481,7 +494,7 @@ impl Edits {
                     states: [&hub_objects].into_iter().chain(&unedited).collect(),
                     payloads: &live.payloads,
                     siblings: &options.siblings,
-                    rendered: std::collections::BTreeMap::new(),
+                    shared: &options.shared,
                 });
                 if let Some(renderer) = &mut renderer {
                     renderer.expand(&mut plan).await;

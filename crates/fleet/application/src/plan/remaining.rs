@@ -140,8 +140,10 @@ pub(super) fn mark_moves(clusters: &mut [ClusterChange], others: &[Other]) {
     for ClusterChange { cluster, objects, .. } in clusters {
         for change in objects {
             let has_it = |it: &&Other| it.feeds.iter().any(|it| it.is_same(&change.object));
-            if matches!(change.kind, ChangeKind::Removed | ChangeKind::Stays(_))
-                && let Some(other) = delivering_to(others, &cluster.namespace).find(has_it)
+            if matches!(
+                change.kind,
+                ChangeKind::Removed | ChangeKind::Released | ChangeKind::Stays(_)
+            ) && let Some(other) = delivering_to(others, &cluster.namespace).find(has_it)
             {
                 change.kind = ChangeKind::Moved(other.name.clone());
             }

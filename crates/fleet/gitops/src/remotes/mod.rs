@@ -325,7 +325,13 @@ impl Remotes {
             };
             match self.attempt.get(request, &address.origin) {
                 Some(Ok(Fetched::Redirect(next))) => url = next,
-                Some(result) => return result.within(format!("cannot fetch {address}")),
+                Some(result) => {
+                    let secret = self
+                        .access
+                        .by_prefix
+                        .describe(&address, &self.access.project_name);
+                    return result.within(format!("cannot fetch {address}{secret}"));
+                }
                 None => return Err(format!("{address} is being fetched").into()),
             }
         }

@@ -74,18 +74,28 @@ impl Prefixes {
         Ok(())
     }
 
-    /// Returns the credentials of the longest prefix. Among equals, the project's own come first, and then a repository's.
-    pub(crate) fn credentials(&self, address: &Address, project: &str) -> Option<Credentials> {
+    /// Returns the entry with the longest prefix. Among equals, the project's own comes first, and then a repository's.
+    fn find(&self, address: &Address, project: &str) -> Option<&Entry> {
         let address = lowercase(address);
         let usable = self.entries.iter().filter(|it| {
             it.credentials.is_some()
                 && address.starts_with(&it.prefix)
                 && it.project.as_ref().is_none_or(|it| it == project)
         });
-        usable
-            .max_by_key(|it| (it.prefix.segments.len(), it.project.is_some(), !it.is_template))?
-            .credentials
-            .clone()
+        usable.max_by_key(|it| (it.prefix.segments.len(), it.project.is_some(), !it.is_template))
+    }
+
+    pub(crate) fn credentials(&self, address: &Address, project: &str) -> Option<Credentials> {
+        self.find(address, project)?.credentials.clone()
+    }
+
+    /// Says, for an error, which Secret an address has. It is empty if the root has none at all.
+    pub(crate) fn describe(&self, address: &Address, project: &str) -> String {
+        match self.find(address, project) {
+            Some(it) => format!(" (Argo CD's Secret for {} applies)", it.prefix),
+            None if self.entries.is_empty() => String::new(),
+            None => " (no Secret of Argo CD applies: it needs whole path segments of this URL, and no other project)".to_owned(),
+        }
     }
 
     /// Adds the host keys or the CA of an address to credentials that have none.

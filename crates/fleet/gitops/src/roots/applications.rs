@@ -337,7 +337,8 @@ impl Applications {
                         it.content.fingerprint
                     })
                 }
-                Presence::Defined(_) | Presence::Excluded | Presence::Unknown(_) => None,
+                Presence::Defined(_) | Presence::Unknown(_) => None,
+                Presence::Excluded => Some(Fingerprint::of(&IS_EXCLUDED)),
                 Presence::Absent => Some(Fingerprint::default()),
             };
             (directory.as_str(), content)
@@ -407,10 +408,16 @@ impl Applications {
         );
         let mut definition =
             record::update(meta::name(&self.root), stored, &own, is_settled, &self.expansion);
-        if !excluded.is_empty() {
-            // Its definition may be gone by the time that it is included again.
-            add_new(&mut definition.orphaned_by, &[name.to_owned()]);
-        }
+        let is_excluded = !excluded.is_empty() && excluded.len() == directories.len();
+        // Its definition may be gone by the time that it is included again.
+        let kept = excluded.iter().map(|it| {
+            if is_excluded {
+                name.to_owned()
+            } else {
+                format!("{name}:{it}")
+            }
+        });
+        add_new(&mut definition.orphaned_by, &Vec::from_iter(kept));
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
         let (mut holds, mut partial_holds) = (unknown, Findings::default());
         for application in &active {
@@ -438,7 +445,6 @@ impl Applications {
         }
         unchanged::record(&mut source, &own);
         outline::record(&mut source, &own);
-        let is_excluded = !excluded.is_empty() && excluded.len() == directories.len();
         let rules = if holds.is_empty() && !is_excluded {
             self.health_checks(&defined)
         } else {

@@ -73,11 +73,13 @@ impl Applications {
                 let mut all = items(&holder["spec"]["dependsOn"]).map(|it| Id::referenced(it, holder));
                 all.any(|it| exclusion.matches(meta::kind(holder), &it.namespace, &it.name))
             };
+            let parents = self.expansion.instances.values().map(|it| &it.parents);
             let mut trees = self
                 .expansion
                 .directories
-                .keys()
-                .filter_map(|it| self.expansion.parents(it))
+                .values()
+                .flatten()
+                .chain(parents)
                 .flatten();
             self.planned
                 .values()

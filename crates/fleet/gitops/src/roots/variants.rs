@@ -115,7 +115,7 @@ impl Applications {
         let (selected, mut seen) = (&self.planned[name].directories, BTreeSet::new());
         let all = self
             .variants(name)
-            .filter(|it| selected.contains(it.0))
+            .filter(|it| selected.contains(it.0) && !it.1.is_excluded)
             .flat_map(|it| &it.1.content.parts);
         all.filter(|it| seen.insert(Arc::as_ptr(it)))
             .map(|it| &**it)
@@ -151,9 +151,15 @@ impl Applications {
             .iter()
             .flat_map(|it| &it.warnings)
             .chain(builds().flat_map(|it| &it.warnings));
+        let excluded = self
+            .variants(name)
+            .filter(|it| it.1.is_excluded && self.planned[name].directories.contains(it.0));
+        let excluded = excluded.map(|(directory, it)| {
+            format!("{} is excluded in {directory}", Feed::from_object(&it.definition))
+        });
         BuildSummary {
             digest: self.planned[name].digest.to_string(),
-            warnings: Vec::from_iter(BTreeSet::from_iter(warnings.cloned())),
+            warnings: Vec::from_iter(excluded.chain(BTreeSet::from_iter(warnings.cloned()))),
             remotes: Vec::from_iter(BTreeSet::from_iter(builds().flat_map(|it| &it.remotes).cloned())),
         }
     }
@@ -223,7 +229,8 @@ impl Applications {
 
         let (is_kept, release_hold) = match self.presence(directory, name, &definition.ancestors) {
             Presence::Unknown(reason) => return Err(failure(reason.to_string())),
-            Presence::Excluded => return Err("it is excluded".to_owned().into()),
+            // An application that is excluded in all its clusters applies nothing. In some of them, it releases its objects.
+            Presence::Excluded => (true, None),
             Presence::Absent => (is_orphaned(name, definition, directory, &self.expansion), None),
             Presence::Defined(application) => {
                 if let Some(suspended) = &application.suspended_by {

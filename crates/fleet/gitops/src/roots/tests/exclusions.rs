@@ -90,10 +90,10 @@ async fn an_excluded_application_keeps_its_objects_whatever_becomes_of_its_defin
         hub.deliver(&files(before.0, before.1)).await;
         hub.spec.extend(fields(&format!("exclude: [{entry}]")));
         let defined = hub.deliver(&files(before.0, before.1)).await;
-        assert_eq!(outcome(&defined), "a is held", "{entry}");
+        assert!(defined.planned["r.x"].is_excluded, "{entry}");
         assert!(fleet_api::sources::Source::view(&defined.planned["r.x"].source).is_excluded());
         let removed = hub.deliver(&files("", "")).await;
-        assert!(["a is held", "a keeps"].contains(&&*outcome(&removed)), "{entry}");
+        assert_eq!(outcome(&removed), "a keeps", "{entry}");
         if removed.planned["r.x"].is_excluded {
             hub.spec.remove("exclude");
             assert_eq!(outcome(&hub.plan(&files("", "")).await), "a keeps", "{entry}");
@@ -122,5 +122,64 @@ async fn an_excluded_release_stays_installed_under_any_name() {
             "{own}"
         );
         assert!(built.objects.iter().all(|it| it["kind"] != "HelmChart"), "{own}");
+    }
+}
+
+#[tokio::test]
+async fn one_application_of_a_set_is_released_while_the_others_go_on() {
+    let (mut hub, both) = (hub(), files(&set(&list("a b"), ""), ""));
+    hub.deliver(&both).await;
+    hub.spec.extend(fields("exclude: [x-b]"));
+    let all = hub.deliver(&both).await;
+    assert_eq!(
+        (&*outcome(&all), all.unused_exclusions()),
+        ("a runs, b keeps", Vec::new())
+    );
+    assert_eq!(
+        all.summary("r.x").warnings,
+        ["Application argocd/x-b is excluded in b"]
+    );
+    hub.spec.remove("exclude");
+    assert_eq!(outcome(&hub.plan(&files("", "")).await), "a deletes, b keeps");
+}
+
+#[tokio::test]
+async fn the_namespace_of_an_excluded_definition_is_kept() {
+    let namespaces = String::from_iter(
+        ["shop", "other"]
+            .map(|it| format!("--- {{apiVersion: v1, kind: Namespace, metadata: {{name: {it}}}}}\n")),
+    );
+    let flux = |spec: &str| ks("x", spec) + &ks("base", "path: base");
+    for (mut hub, top, entry) in [
+        (Hub::default(), ("c/a", flux("")), "x"),
+        (
+            Hub::default(),
+            ("c/a", flux("path: missing, targetNamespace: shop")),
+            "x",
+        ),
+        (Hub::default(), ("c/a", flux("path: own")), "db"),
+        (
+            hub(),
+            (
+                "top",
+                app("x", "missing", "a", "") + &app("base", "base", "a", ""),
+            ),
+            "x",
+        ),
+    ] {
+        hub.spec.extend(fields(&format!("exclude: [{entry}]")));
+        let all = hub
+            .plan(&[
+                top.clone(),
+                ("base", namespaces.clone()),
+                ("own", release("db", "")),
+            ])
+            .await;
+        let kept = all
+            .parts("r.base")
+            .into_iter()
+            .flat_map(|it| &it.objects)
+            .filter(|it| fleet_api::data::is_marked(it));
+        assert_eq!(Vec::from_iter(kept.map(|it| meta::name(it))), ["shop"], "{top:?}");
     }
 }

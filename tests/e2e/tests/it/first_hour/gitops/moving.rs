@@ -391,6 +391,22 @@ fn argo_cds_credentials_serve_their_prefixes_and_projects() {
     has(terminal, 2, "cm one", "v: a");
     has(terminal, 2, "cm two", "v: b");
 
+    terminal.run("member 1 -n argocd patch secret one -p 'stringData: {password: rotated}'");
+    terminal.until(
+        "tombolo status r",
+        &["Secret argocd/one differs from its copy on the hub in password"],
+    );
+    expect(
+        terminal,
+        "member 1 -n argocd delete secret one && tombolo source copy r --argocd-repositories",
+        "deleted, because Argo CD no longer has it",
+    );
+    expect(
+        terminal,
+        "! tombolo source sync r",
+        "Argo CD's Secret for https://127.0.0.1:8081 applies",
+    );
+
     write(terminal, &[("deploy/top/all.yaml", &top("default"))]);
     expect(
         terminal,
@@ -415,14 +431,24 @@ fn a_plan_builds_only_what_an_edit_reaches() {
         return;
     };
     let terminal = &mut start(&site, "helm4", 1);
+    let marked = |name: &str, mark: &str| {
+        map(name, "one").replace(
+            "default}",
+            &format!("default, labels: {{kustomize.toolkit.fluxcd.io/{mark}}}}}"),
+        )
+    };
     let names = ["a", "b", "c"];
     write(
         terminal,
         &[
             (
                 "deploy/top/all.yaml",
-                &String::from_iter(names.map(|it| kustomization(it, &format!("path: {it}")))),
+                &String::from_iter(
+                    ["a", "b", "c", "marked"].map(|it| kustomization(it, &format!("path: {it}"))),
+                ),
             ),
+            ("deploy/marked/kept.yaml", &marked("kept", "prune: disabled")),
+            ("deploy/marked/once.yaml", &marked("once", "ssa: IfNotPresent")),
             ("deploy/shared/kustomization.yaml", "resources: []"),
             ("deploy/a/kustomization.yaml", "resources: [all.yaml, ../shared]"),
             ("deploy/b/kustomization.yaml", "resources: [all.yaml]"),
@@ -438,7 +464,7 @@ fn a_plan_builds_only_what_an_edit_reaches() {
          plan() { : >builds; PATH=$PWD/counted:$PATH tombolo plan -f deploy --subscription r; echo \"exit $?, $(wc -l <builds) builds\"; }",
     );
     for (edit, expected) in [
-        ("true", &["4 application(s) unchanged", "exit 0, 0 builds"][..]),
+        ("true", &["5 application(s) unchanged", "exit 0, 0 builds"][..]),
         (
             "sed -i s/one/two/ b/all.yaml",
             &["r.b changed", "exit 1, 1 builds"],
@@ -451,12 +477,20 @@ fn a_plan_builds_only_what_an_edit_reaches() {
             "git add . && git -c user.name=T -c user.email=t@example.com commit -qm two",
             &["r.a changed", "r.b changed", "2 builds"],
         ),
-        ("git mv c/all.yaml c/moved.yaml", &["r.c held", "exit 2"]),
+        (
+            "rm marked/kept.yaml && sed -i s/one/two/ marked/once.yaml",
+            &["ConfigMap default/kept stays, unmanaged", "2 builds"],
+        ),
+        (
+            "git checkout -q marked && git mv c/all.yaml c/moved.yaml",
+            &["r.c held", "exit 2"],
+        ),
         (
             "git mv c/moved.yaml c/all.yaml && mv .git ../hidden",
-            &["r.a changed", "2 application(s) unchanged", "3 builds"],
+            &["r.a changed", "3 application(s) unchanged", "3 builds"],
         ),
     ] {
-        terminal.until(&format!("(cd deploy && {edit}); plan"), expected);
+        let shown = terminal.until(&format!("(cd deploy && {edit}); plan"), expected);
+        assert!(!shown.contains("default/once"), "{shown}");
     }
 }
