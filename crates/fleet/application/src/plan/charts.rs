@@ -1,6 +1,6 @@
 //! Adds the objects of the charts that change to a plan, as `helm template` renders them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clock::MutexExt as _;
 use fleet_api::apps::HelmChart;
