@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 /// Files that read other JSON with the same field names, and what that is.
-const OTHER_JSON: [(&str, &str); 12] = [
+const OTHER_JSON: [(&str, &str); 13] = [
     ("crates/fleet/adoption/src/argocd/", "Argo CD's kinds"),
     ("crates/fleet/adoption/src/flux/", "Flux's kinds"),
     ("crates/app/cli/src/roots/hand_back.rs", "Flux's kinds"),
@@ -14,6 +14,10 @@ const OTHER_JSON: [(&str, &str); 12] = [
         "the kinds of Flux and Argo CD",
     ),
     ("crates/fleet/gitops/src/roots/exclusions.rs", "Flux's kinds"),
+    (
+        "crates/fleet/adoption/src/exclusion.rs",
+        "the kinds of Flux and Argo CD",
+    ),
     ("crates/edge/iot/src/simulator/", "EdgeX's API"),
     ("crates/edge/iot-plan/src/convert.rs", "EdgeX's objects"),
     ("crates/edge/iot-plan/src/properties.rs", "EdgeX's objects"),
