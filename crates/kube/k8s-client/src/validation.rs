@@ -62,10 +62,18 @@ impl Client {
     }
 
     /// Passes the text of every `Warning` header to `handler`, including those of failed requests.
+    /// It replaces an earlier handler.
     #[must_use]
     pub fn with_warning_handler(self, handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        /// Marks a request that has passed the latest handler, which is the outermost.
+        #[derive(Clone)]
+        struct HasHandler;
+
         let handler = Arc::new(handler);
-        let transport = self.transport().with_middleware(move |request, send| {
+        let transport = self.transport().with_middleware(move |mut request, send| {
+            if request.extensions_mut().insert(HasHandler).is_some() {
+                return send(request);
+            }
             let (response, handler) = (send(request), Arc::clone(&handler));
             Box::pin(async move {
                 let response = response.await?;
@@ -120,6 +128,22 @@ mod tests {
         ] {
             assert_eq!(warning_texts(header), expected, "{header}");
         }
+    }
+
+    #[tokio::test]
+    async fn only_the_latest_handler_gets_a_warning() {
+        let (fake, (sender, received)) = (FakeServer::default(), std::sync::mpsc::channel());
+        let mut client = fake.client();
+        for name in ["earlier", "latest"] {
+            let sender = sender.clone();
+            client = client.with_warning_handler(move |text| sender.send(format!("{name}: {text}")).unwrap());
+        }
+        let mut response = json_response(&json!({}));
+        let warning = http::HeaderValue::from_static(r#"299 - "deprecated""#);
+        response.headers_mut().insert(WARNING, warning);
+        fake.queue_response(response);
+        client.get_path("/api").await.unwrap();
+        assert_eq!(Vec::from_iter(received.try_iter()), ["latest: deprecated"]);
     }
 
     #[tokio::test]
