@@ -276,6 +276,15 @@ fn libraries(program: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths.collect())
 }
 
+/// Returns a library's path in the image. The image has no `ld.so.cache`, so the loader finds only what is beside the C
+/// library. The loader's own path is written into each program.
+fn place_of(library: &Path, libc: &Path) -> PathBuf {
+    match library.file_name() {
+        Some(name) if !name.as_encoded_bytes().starts_with(b"ld-") => libc.with_file_name(name),
+        _ => library.to_owned(),
+    }
+}
+
 /// The distribution's CA certificates. On Debian that leaves out those that were added to this machine.
 fn ca_certificates() -> anyhow::Result<Vec<u8>> {
     if let Ok(entries) = fs::read_dir("/usr/share/ca-certificates/mozilla") {
@@ -302,17 +311,20 @@ fn write_layer(programs: &[(PathBuf, PathBuf)], layer: &Path) -> anyhow::Result<
     let mut executables = BTreeMap::new();
     for (place, program) in programs {
         executables.insert(place.strip_prefix("/")?.display().to_string(), program.clone());
-        for library in libraries(program)? {
-            // Before 2.34, glibc loads these to resolve names.
-            let resolvers = ["libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2"];
-            let resolvers = resolvers.map(|name| library.with_file_name(name));
-            for path in resolvers
-                .into_iter()
-                .filter(|path| path.exists())
-                .chain([library])
-            {
-                executables.insert(path.strip_prefix("/")?.display().to_string(), path);
-            }
+        let libraries = libraries(program)?;
+        let Some(libc) = libraries
+            .iter()
+            .find(|it| it.ends_with("libc.so.6"))
+            .or(libraries.first())
+        else {
+            continue;
+        };
+        // Before 2.34, glibc loads these to resolve names.
+        let resolvers = ["libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2"];
+        let resolvers = resolvers.map(|name| libc.with_file_name(name));
+        for library in libraries.iter().chain(resolvers.iter().filter(|it| it.exists())) {
+            let place = place_of(library, libc);
+            executables.insert(place.strip_prefix("/")?.display().to_string(), library.clone());
         }
     }
     let texts: [(&str, &[u8]); 6] = [
@@ -381,6 +393,24 @@ mod tests {
             ("a b:1", None),
         ] {
             assert_eq!(reference(name).ok().as_deref(), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn libraries_are_placed_where_the_loader_finds_them() {
+        let libc = Path::new("/lib/x86_64-linux-gnu/libc.so.6");
+        for (library, expected) in [
+            (
+                "/opt/gcc/lib/libgcc_s.so.1",
+                "/lib/x86_64-linux-gnu/libgcc_s.so.1",
+            ),
+            (
+                "/lib/x86_64-linux-gnu/libm.so.6",
+                "/lib/x86_64-linux-gnu/libm.so.6",
+            ),
+            ("/lib64/ld-linux-x86-64.so.2", "/lib64/ld-linux-x86-64.so.2"),
+        ] {
+            assert_eq!(place_of(Path::new(library), libc), Path::new(expected));
         }
     }
 

@@ -6,7 +6,7 @@ use super::{Terminal, clusters};
 
 /// Nothing listens at the proxy of `deaf`, and of `late` once it has passed its check.
 const FUNCTIONS: &str = r#"
-rootfs() { mkdir -p $1 && strip -o $1/tombolo $2 && cp $(which busybox) $1 && cp --parents $(ldd $2 | grep -o '/[^ ]*') $1; }
+rootfs() { mkdir -p $1 && strip -o $1/tombolo $2 && cp $(which busybox) $1 && cp --parents /etc/ld.so.cache $(ldd $2 | grep -o '/[^ ]*') $1; }
 pack() { RUN_AS=65532 images.sh .. $1 $2 "[\"/busybox\", \"sh\", \"-c\", \"$3; exec /tombolo \\\"\$@\\\"\", \"sh\"]"; }
 build() {
     local deaf='export HTTPS_PROXY=http://127.0.0.1:1 NO_PROXY=$KUBERNETES_SERVICE_HOST'

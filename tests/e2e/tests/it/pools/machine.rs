@@ -50,7 +50,7 @@ esac
 const CHROOT: &str = r#"set -eu; cd "$(dirname "$0")"
 rm -rf root/{bin,dev,run}
 mkdir -p root/{bin,dev,run,usr/bin}; cp "$(command -v busybox)" root/bin/sh; mknod root/dev/null c 1 3
-cp --parents -L $(ldd "$1" | grep -o '/[^ ]*') root
+cp --parents -L /etc/ld.so.cache $(ldd "$1" | grep -o '/[^ ]*') root
 mkfifo root/run/{request,reply}
 printf '#!/bin/sh\necho "$*" >/run/request; read status </run/reply; exit "$status"\n' >root/usr/bin/systemctl
 chmod +x root/usr/bin/systemctl

@@ -16,7 +16,7 @@ const NODES: [&str; 2] = ["a", "b"];
 /// Makes the root file systems of the images, from this release's program `$0` and the previous one's `$1`.
 const ROOTS: &str = r#"set -eu; program=usr/local/bin/tombolo
 for name in new old crashing disconnected; do
-  mkdir -p $name/usr/local/bin; cp --parents -L $(ldd "$0" | grep -o '/[^ ]*') $name
+  mkdir -p $name/usr/local/bin; cp --parents -L /etc/ld.so.cache $(ldd "$0" | grep -o '/[^ ]*') $name
 done
 strip -o new/$program "$0"; strip -o old/$program "$1"
 script() { printf '#!/bin/sh\ncase $* in *--version) exit; esac\n%s\n' "$2" >$1/$program; chmod +x $1/$program; }
