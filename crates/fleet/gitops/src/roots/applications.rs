@@ -419,14 +419,7 @@ impl Applications {
         });
         add_new(&mut definition.orphaned_by, &Vec::from_iter(kept));
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
-        let (mut holds, mut partial_holds) = (unknown, Findings::default());
-        for application in &active {
-            holds.add(application.holds.clone());
-            partial_holds.add(application.release_holds.clone());
-        }
-        if may_deliver {
-            partial_holds = [std::mem::take(&mut holds), partial_holds].into_iter().collect();
-        }
+        let (holds, partial_holds) = Self::holds(unknown, &active, may_deliver);
         let requirements = active
             .iter()
             .flat_map(|it| &it.content.terms.requires)
@@ -468,6 +461,17 @@ impl Applications {
             directories,
             dependencies: requirements.map(|it| it.subscription.clone()).collect(),
         })
+    }
+
+    /// Returns what holds the whole application, and what holds only some of its clusters or releases.
+    fn holds(mut holds: Findings, active: &[&&Application], may_deliver: bool) -> (Findings, Findings) {
+        holds.add(active.iter().map(|it| it.holds.clone()).collect::<Findings>());
+        let of_releases = active.iter().map(|it| it.release_holds.clone()).collect();
+        if may_deliver {
+            (Findings::default(), Findings::from_iter([holds, of_releases]))
+        } else {
+            (holds, of_releases)
+        }
     }
 
     fn health_checks(&self, defined: &[&Application]) -> Vec<Value> {
