@@ -7,12 +7,8 @@ use anyhow::Context as _;
 /// Converts this machine into an edge node whose proxy is the running program.
 pub async fn join(args: &node_convert::JoinArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("cannot find the running program")?;
-    // A conversion alone can be repeated, so a signal may end it at once.
-    let interrupt = if args.bootstrap.address.is_some() {
-        crate::process::shutdown_on_signal()?
-    } else {
-        runtime::CancellationToken::new()
-    };
+    let interrupt = crate::process::shutdown_on_signal()?;
+    crate::process::cancel_on_hangup(interrupt.clone())?;
     Ok(Box::pin(node_convert::join(args, &program, &interrupt, out)).await?)
 }
 

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use runtime::{CancellationToken, LogFormat};
 use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::compat::IgnoredFlag;
 
@@ -52,7 +53,6 @@ pub fn report_error(error: &anyhow::Error, code: u8) -> ExitCode {
 
 /// Returns a token that Ctrl-C and SIGTERM cancel.
 pub fn shutdown_on_signal() -> anyhow::Result<CancellationToken> {
-    use tokio::signal::unix::{SignalKind, signal};
     let shutdown = CancellationToken::new();
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -65,4 +65,21 @@ pub fn shutdown_on_signal() -> anyhow::Result<CancellationToken> {
         token.cancel();
     });
     Ok(shutdown)
+}
+
+/// Cancels `token` on SIGHUP, unless the process was started to ignore that, as by `nohup`.
+pub(crate) fn cancel_on_hangup(token: CancellationToken) -> anyhow::Result<()> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status
+        .lines()
+        .find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    // SIGHUP is the lowest bit.
+    if ignored.unwrap_or(0) & 1 == 0 {
+        let mut hangup = signal(SignalKind::hangup())?;
+        tokio::spawn(async move {
+            hangup.recv().await;
+            token.cancel();
+        });
+    }
+    Ok(())
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::ProxyVariables;
+
 /// The heading of all these flags in `--help`.
 pub const HELP_HEADING: &str = "Edge node";
 
@@ -41,6 +43,9 @@ pub struct HostArgs {
     /// How long to wait for the proxy, and for the kubelet, to become healthy.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration, requires = "edge")]
     pub timeout: Duration,
+    /// The proxy variables of the shell that runs the command.
+    #[arg(skip = ProxyVariables::read(|name| std::env::var(name).ok()))]
+    pub shell: ProxyVariables,
 }
 
 /// How a node is converted.

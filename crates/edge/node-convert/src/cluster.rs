@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use edge_api::NODE_POOLS;
 use edge_api::builtin::{NODES, PODS};
 use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL, ZONE_LABEL};
 use edge_api::proxy_upgrade::IMAGE_ANNOTATION;
@@ -10,7 +11,7 @@ use machinery::json::text;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use crate::Error;
+use crate::{Error, ProxyVariables};
 
 const SELF_REVIEWS: ApiResource = ApiResource::cluster(
     "authentication.k8s.io",
@@ -27,10 +28,14 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Connects to the API server and reads the Node. This also proves that the API server is reachable, which is
     /// required because a kubelet that restarts without it would lose its pods.
-    pub(crate) async fn connect(kubeconfig: &str, node_name: Option<&str>) -> Result<Self, Error> {
+    pub(crate) async fn connect(
+        kubeconfig: &str,
+        node_name: Option<&str>,
+        variables: &ProxyVariables,
+    ) -> Result<Self, Error> {
         let target = async {
             Kubeconfig::read(&[kubeconfig.into()])?
-                .resolve(&ConfigOverrides::default())
+                .resolve_in(&ConfigOverrides::default(), &|name| variables.get(name))
                 .await
         };
         let target = target.await.map_err(Error::api("connect"))?;
@@ -47,6 +52,12 @@ impl Cluster {
 
     pub(crate) fn name(&self) -> &str {
         meta::name(&self.node)
+    }
+
+    pub(crate) async fn has_pool(&self, name: &str) -> Result<bool, Error> {
+        let pool = self.client.get_opt(&NODE_POOLS, None, name).await;
+        pool.map(|pool| pool.is_some())
+            .map_err(Error::api(format!("get NodePool {name:?}")))
     }
 
     /// Whether the API server would accept [`Cluster::set_pool`].

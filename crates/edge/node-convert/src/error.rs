@@ -10,7 +10,7 @@ pub enum Error {
     /// A flag or the state of the node prevents the operation. Nothing was changed.
     #[error("{0}")]
     PreconditionFailed(String),
-    /// The process received Ctrl-C or SIGTERM.
+    /// The process received Ctrl-C, SIGTERM or SIGHUP.
     #[error("interrupted")]
     Interrupted,
     /// A file could not be read or written.

@@ -131,6 +131,11 @@ pub(crate) fn unit_flags(unit: &str) -> Vec<String> {
         .rev()
         .find_map(|line| line.strip_prefix("ExecStart="));
     let line = line.unwrap_or_default().replace("%%", "%").replace("$$", "$");
+    words(&line).into_iter().skip(2).collect()
+}
+
+/// Splits a setting's value according to systemd.syntax(7), "Quoting".
+pub(crate) fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut open_quote) = (Vec::new(), None::<String>, None);
     let mut chars = line.chars();
     while let Some(c) = chars.next() {
@@ -149,7 +154,7 @@ pub(crate) fn unit_flags(unit: &str) -> Vec<String> {
             c => word.get_or_insert_default().push(c),
         }
     }
-    words.into_iter().chain(word).skip(2).collect()
+    words.into_iter().chain(word).collect()
 }
 
 /// Quotes one word of a command line according to systemd.service(5), "Command lines".

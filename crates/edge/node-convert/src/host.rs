@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -135,20 +136,26 @@ impl Host {
 
 /// Runs a program and returns its standard output.
 pub(crate) fn run(program: &Path, args: &[&str]) -> Result<Vec<u8>, Error> {
-    Ok(output(program, args)?.stdout)
+    Ok(output(shielded(program).args(args))?.stdout)
 }
 
-/// Runs a program, which must succeed.
-pub(crate) fn output(program: &Path, args: &[&str]) -> Result<Output, Error> {
+/// Returns a command that the terminal's signals do not reach. A hangup sends several, and must not break the undoing.
+pub(crate) fn shielded(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.process_group(0);
+    command
+}
+
+/// Runs a command, which must succeed.
+pub(crate) fn output(command: &mut Command) -> Result<Output, Error> {
     let mut path = std::env::var_os("PATH").unwrap_or_default();
     if !path.is_empty() {
         path.push(":");
     }
     path.push(SYSTEM_PATH);
-    let mut command = Command::new(program);
     // If systemctl detected a chroot, it would ignore the request and report success.
     command.env("PATH", path).env("SYSTEMD_IGNORE_CHROOT", "1");
-    let output = match command.args(args).stdin(Stdio::null()).output() {
+    let output = match command.stdin(Stdio::null()).output() {
         Ok(output) if output.status.success() => return Ok(output),
         Ok(output) => format!(
             "{} ({})",
@@ -157,8 +164,9 @@ pub(crate) fn output(program: &Path, args: &[&str]) -> Result<Output, Error> {
         ),
         Err(error) => error.to_string(),
     };
+    let words = [command.get_program()].into_iter().chain(command.get_args());
     Err(Error::Command {
-        command: format!("{} {}", program.display(), args.join(" ")),
+        command: Vec::from_iter(words.map(|word| word.to_string_lossy())).join(" "),
         output,
     })
 }

@@ -7,10 +7,12 @@
 
 mod args;
 mod cluster;
+mod environment;
 mod error;
 mod files;
 mod health;
 mod host;
+mod http_proxy;
 mod kubeadm;
 mod rollback;
 mod steps;
@@ -18,5 +20,6 @@ mod upgrade;
 
 pub use args::{HELP_HEADING, HostArgs, JoinArgs};
 pub use error::Error;
+pub use http_proxy::ProxyVariables;
 pub use kubeadm::{BootstrapArgs, LeaveArgs, join, leave};
 pub use upgrade::upgrade;

@@ -10,11 +10,12 @@ use clock::MutexExt as _;
 use edge_api::keys::NODE_POOL_LABEL;
 use machinery::json::items;
 use machinery::{meta, names};
-use runtime::Chain;
+use runtime::{CancellationToken, Chain};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::host::{self, Host};
+use crate::http_proxy::{FOR_PROXY, ProxyVariables};
 use crate::{Error, HostArgs, JoinArgs, files, health, rollback};
 
 pub(crate) const KUBELET_SERVICE: &str = "kubelet.service";
@@ -32,11 +33,13 @@ const REDIRECT_DIRECTORY: &str = "/var/lib/openyurt";
 const REDIRECT_KUBECONFIG: &str = "/var/lib/openyurt/kubelet.conf";
 /// The paths that a conversion creates, in the order of their removal. The systemd unit comes last, because its
 /// presence shows that an interrupted revert must be run again.
-const CREATED_PATHS: [&str; 5] = [
+const CREATED_PATHS: [&str; 7] = [
     REDIRECT_KUBECONFIG,
     PROXY_CACHE,
     PROXY_DATA,
     PROXY_PROGRAM,
+    FOR_PROXY.unit,
+    FOR_PROXY.variables,
     PROXY_UNIT,
 ];
 
@@ -51,21 +54,35 @@ const YURTHUB_FILES: [&str; 3] = [
 /// Installs `program` as the edge proxy, points the kubelet at it, and labels the Node. Progress goes to `out`.
 ///
 /// # Errors
-/// If a step fails on a node that was not converted before, the earlier steps are undone.
-pub(crate) async fn join(args: &JoinArgs, program: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+/// If a step fails or `interrupt` ends it, on a node that was not converted before, the earlier steps are undone.
+pub(crate) async fn join(
+    args: &JoinArgs,
+    program: &Path,
+    interrupt: &CancellationToken,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
     let pool = pool_name(args)?;
     // Open the program first, because it is not visible after a chroot.
     let program = File::open(program).map_err(Error::file("read", program))?;
-    let converter = Converter::open(&args.host, out).await?;
+    let converter = interruptible(interrupt, Converter::open(&args.host, out)).await?;
     let redirected = converter.edited_flags(files::redirect_to_proxy)?;
-    converter.check_join(pool).await?;
+    interruptible(interrupt, converter.check_join(pool)).await?;
 
     let was_converted = converter.is_redirected()?;
     let created_paths: Vec<&str> = CREATED_PATHS
         .into_iter()
         .filter(|path| !converter.host.exists(path))
         .collect();
-    if let Err(error) = converter.convert(args, pool, program, &redirected).await {
+    let converting = async {
+        interruptible(interrupt, converter.convert(args, pool, program, &redirected)).await?;
+        // A request that is abandoned may still be carried out, and the labels must not outlast an undone conversion.
+        if args.host.keep_labels {
+            converter.cluster.forget_image().await
+        } else {
+            converter.cluster.set_pool(Some(pool)).await
+        }
+    };
+    if let Err(error) = converting.await {
         if !was_converted {
             converter.print_progress("The conversion failed; undoing it");
             if let Err(error) = converter.undo(&created_paths).await {
@@ -107,6 +124,17 @@ pub(crate) async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Resu
     Ok(())
 }
 
+/// Fails with [`Error::Interrupted`] if `interrupt` is cancelled before `step` has ended.
+async fn interruptible<T>(
+    interrupt: &CancellationToken,
+    step: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let result = interrupt.run_until_cancelled(Box::pin(step)).await;
+    result
+        .filter(|_| !interrupt.is_cancelled())
+        .unwrap_or(Err(Error::Interrupted))
+}
+
 fn flag_name(flag: &str) -> &str {
     flag.split_once('=').map_or(flag, |(name, _)| name)
 }
@@ -119,6 +147,8 @@ struct Converter<'a> {
     args: &'a HostArgs,
     host: Host,
     cluster: Cluster,
+    /// The machine's proxy variables, and their source.
+    variables: (ProxyVariables, &'static str),
     /// The progress output, behind a mutex, so that the future is `Send`.
     out: Mutex<&'a mut (dyn Write + Send)>,
 }
@@ -136,11 +166,18 @@ impl<'a> Converter<'a> {
             )));
         }
         check_unit(&host)?;
-        let cluster = Cluster::connect(&host.path(KUBELET_KUBECONFIG), args.node_name.as_deref()).await?;
+        let variables = ProxyVariables::of_machine(&host, args)?;
+        let cluster = Cluster::connect(
+            &host.path(KUBELET_KUBECONFIG),
+            args.node_name.as_deref(),
+            &variables.0,
+        )
+        .await?;
         Ok(Self {
             args,
             host,
             cluster,
+            variables,
             out: Mutex::new(out),
         })
     }
@@ -183,6 +220,14 @@ impl<'a> Converter<'a> {
         if !self.args.keep_labels {
             self.cluster.dry_run_set_pool(Some(pool)).await?;
         }
+        // A node may join before its pool is created.
+        match self.cluster.has_pool(pool).await {
+            Ok(true) => {}
+            Ok(false) => self.print_progress(format!(
+                "Warning: --nodepool-name {pool:?}: the cluster has no such NodePool; create it, or run `tombolo leave --edge` and then `tombolo join --edge` with the right name"
+            )),
+            Err(error) => self.print_progress(format!("Warning: --nodepool-name was not checked: {}", Chain(&error))),
+        }
         Ok(())
     }
 
@@ -203,6 +248,11 @@ impl<'a> Converter<'a> {
             0o644,
             files::unit(&self.proxy_command(args, pool)?).as_bytes(),
         )?;
+        let (variables, source) = &self.variables;
+        if !variables.is_empty() && *source != PROXY_SERVICE {
+            FOR_PROXY.install(host, variables)?;
+            self.print_progress(format!("The edge proxy gets {} from {source}", variables.names()));
+        }
         host.systemctl(&["daemon-reload"])?;
         host.systemctl(&["enable", PROXY_SERVICE])?;
         host.systemctl(&["restart", PROXY_SERVICE])?;
@@ -214,11 +264,7 @@ impl<'a> Converter<'a> {
             .write(REDIRECT_KUBECONFIG, 0o600, kubeconfig.as_bytes())?;
         self.restart_kubelet(kubelet_flags).await?;
         self.print_progress("The kubelet uses the edge proxy");
-        if self.args.keep_labels {
-            self.cluster.forget_image().await
-        } else {
-            self.cluster.set_pool(Some(pool)).await
-        }
+        Ok(())
     }
 
     /// Returns the command line of the proxy. Without `--edge-arg`, it keeps those of an earlier conversion.
@@ -375,5 +421,6 @@ fn stop_proxy(host: &Host) -> Result<(), Error> {
 fn uninstall(host: &Host, paths: &[&str]) -> Result<(), Error> {
     paths.iter().try_for_each(|path| host.remove(path))?;
     host.remove_if_empty(REDIRECT_DIRECTORY)?;
+    FOR_PROXY.remove_empty_directory(host)?;
     host.systemctl(&["daemon-reload"])
 }

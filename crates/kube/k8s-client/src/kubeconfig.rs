@@ -12,7 +12,7 @@ use secrecy::ExposeSecret as _;
 
 use crate::client::Client;
 use crate::error::{BoxError, Error};
-use crate::https::{Https, Proxy, server_url};
+use crate::https::{Https, Proxy, Variables, process_variable, server_url};
 
 const DEFAULT_NAMESPACE: &str = "default";
 
@@ -111,6 +111,18 @@ impl Kubeconfig {
     /// # Errors
     /// [`Error::Config`] if the context or user is missing or invalid.
     pub async fn resolve(&self, overrides: &ConfigOverrides) -> Result<Target, Error> {
+        self.resolve_in(overrides, &process_variable).await
+    }
+
+    /// Like [`Kubeconfig::resolve`], but [`Target::client`] takes `HTTPS_PROXY` and `NO_PROXY` from `variable`.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if the context, the user or the proxy is missing or invalid.
+    pub async fn resolve_in(
+        &self,
+        overrides: &ConfigOverrides,
+        variable: Variables<'_>,
+    ) -> Result<Target, Error> {
         let context = self.context(overrides)?;
         let cluster = self.cluster(context)?;
         if let Some(user) = &overrides.user
@@ -129,7 +141,7 @@ impl Kubeconfig {
         let mut config = config.map_err(config_error)?;
         // `kube` falls back on HTTPS_PROXY without regard to NO_PROXY.
         config.proxy_url.take_if(|_| cluster.proxy_url.is_none());
-        let proxy = Proxy::from_config(&config)?;
+        let proxy = Proxy::from_config_in(&config, variable)?;
         let mut anonymous = Box::new(config.clone());
         anonymous.auth_info = AuthInfo::default();
         let https = Https::new(config, proxy)?;

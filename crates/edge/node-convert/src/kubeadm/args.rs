@@ -117,11 +117,12 @@ fn addresses(text: &str) -> Result<String, &'static str> {
     let text = text.replace("https://", "");
     let is_valid = text.split(',').all(|address| {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        !host.is_empty() && !host.contains(['/', ' ']) && port.parse::<u16>().is_ok()
+        let is_ambiguous = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
+        !host.is_empty() && !host.contains(['/', ' ']) && !is_ambiguous && port.parse::<u16>().is_ok()
     });
     is_valid
         .then_some(text)
-        .ok_or("expected the HOST:PORT of an API server, for --edge")
+        .ok_or("expected the HOST:PORT of an API server, for --edge; put an IPv6 address in brackets")
 }
 
 fn label(text: &str) -> Result<String, String> {

@@ -7,6 +7,7 @@ mod config;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use runtime::{CancellationToken, Chain};
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::host::{self, Host};
+use crate::http_proxy::{FOR_KUBELET, ProxyVariables, redact_logins};
 use crate::steps::{self, KUBELET_FLAGS, KUBELET_KUBECONFIG, KUBELET_SERVICE};
 use crate::{Error, HostArgs, JoinArgs};
 use args::KubeadmArgs;
@@ -37,8 +39,8 @@ const CRI_SOCKETS: [&str; 3] = [
 ];
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
-/// Makes this machine an edge node with `program` as its proxy. With an address, it first joins the cluster, and
-/// `interrupt` makes it fail as soon as kubeadm has ended. Progress goes to `out`.
+/// Makes this machine an edge node with `program` as its proxy. With an address, it first joins the cluster.
+/// `interrupt` makes it fail as soon as the program that it is running has ended. Progress goes to `out`.
 ///
 /// # Errors
 /// If a step fails on a machine that was not an edge node, the earlier steps are undone.
@@ -49,7 +51,7 @@ pub async fn join(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let Some(addresses) = &args.bootstrap.address else {
-        return steps::join(args, program, out).await;
+        return steps::join(args, program, interrupt, out).await;
     };
     steps::pool_name(args)?;
     let token = config::token(args)?;
@@ -65,23 +67,33 @@ pub async fn join(
         ));
     }
 
+    let (variables, source) = ProxyVariables::of_machine(&kubeadm.host, &args.host)?;
+    let kubelet_variables = ProxyVariables::of_service(&kubeadm.host, KUBELET_SERVICE)?;
     let was_enabled = kubeadm.host.systemctl(&["is-enabled", KUBELET_SERVICE]).is_ok();
     backup::save(&kubeadm.host)?;
     let joining = async {
         kubeadm.print(&format!("Joining {addresses} with kubeadm"));
+        // The kubelet requests its certificate and registers before there is an edge proxy.
+        if variables.has_https_proxy() && !kubelet_variables.has_https_proxy() {
+            FOR_KUBELET.install(&kubeadm.host, &variables)?;
+            kubeadm.host.systemctl(&["daemon-reload"])?;
+            kubeadm.print(&format!("The kubelet gets {} from {source}", variables.names()));
+        }
         let file = format!("{}/kubeadm.yaml", backup::DIRECTORY);
         kubeadm.host.write(&file, 0o600, config.to_string().as_bytes())?;
-        let joined = kubeadm.run(&["join", "--config", &kubeadm.host.path(&file)]);
+        let mut command = Command::new(kubeadm.program);
+        command.args(["join", "--config", &kubeadm.host.path(&file)]);
+        let joined = kubeadm.run(command.envs(variables.overrides()));
         joined.and(kubeadm.host.remove(&file))?;
         // kubeadm only warns about a kubelet that would not start after a reboot.
         kubeadm.host.systemctl(&["enable", KUBELET_SERVICE])?;
-        wait_for_node(&kubeadm.host, &args.host).await?;
-        steps::join(&args, program, kubeadm.out).await
+        wait_for_node(&kubeadm.host, &args.host, &variables).await?;
+        steps::join(&args, program, &CancellationToken::new(), kubeadm.out).await
     };
     let result = interrupt.run_until_cancelled(Box::pin(joining)).await;
     let result = result.unwrap_or(Err(Error::Interrupted));
     if result.is_err()
-        && let Err(error) = kubeadm.undo(was_enabled)
+        && let Err(error) = kubeadm.undo(was_enabled).and(FOR_KUBELET.remove(&kubeadm.host))
     {
         kubeadm.print(&format!(
             "Warning: the join was not undone: {}; take your files from {}, and run `tombolo leave --edge --reset`",
@@ -109,16 +121,23 @@ pub async fn leave(args: &LeaveArgs, out: &mut (dyn Write + Send)) -> Result<(),
         "This machine is not a kubeadm node"
     };
     steps::remove_proxy(&kubeadm.host)?;
+    FOR_KUBELET.remove(&kubeadm.host)?;
     kubeadm.host.remove(backup::DIRECTORY)?;
     kubeadm.print(message);
     Ok(())
 }
 
 /// kubeadm can return before the kubelet has registered.
-async fn wait_for_node(host: &Host, args: &HostArgs) -> Result<(), Error> {
+async fn wait_for_node(host: &Host, args: &HostArgs, variables: &ProxyVariables) -> Result<(), Error> {
     let started = Instant::now();
     loop {
-        match Cluster::connect(&host.path(KUBELET_KUBECONFIG), args.node_name.as_deref()).await {
+        match Cluster::connect(
+            &host.path(KUBELET_KUBECONFIG),
+            args.node_name.as_deref(),
+            variables,
+        )
+        .await
+        {
             Err(_) if started.elapsed() < args.timeout => sleep(POLL_PERIOD).await,
             result => return result.map(drop),
         }
@@ -224,10 +243,12 @@ impl<'a> Kubeadm<'a> {
     }
 
     /// Runs kubeadm, and prints its warnings.
-    fn run(&mut self, args: &[&str]) -> Result<(), Error> {
+    fn run(&mut self, command: &mut Command) -> Result<(), Error> {
         let secret = self.secret;
-        let redact = |text: &str| secret.map_or_else(|| text.to_owned(), |secret| text.replace(secret, "…"));
-        let mut result = host::output(self.program, args);
+        let redact = |text: &str| {
+            redact_logins(&secret.map_or_else(|| text.to_owned(), |secret| text.replace(secret, "…")))
+        };
+        let mut result = host::output(command);
         if let Err(Error::Command { output, .. }) = &mut result {
             *output = redact(output);
         }
@@ -258,7 +279,7 @@ impl<'a> Kubeadm<'a> {
                 .iter()
                 .flat_map(|check| ["--ignore-preflight-errors", check]),
         );
-        self.run(&args)?;
+        self.run(host::shielded(self.program).args(args))?;
         // kubeadm only warns about what it cannot stop or remove.
         self.host.systemctl(&["stop", KUBELET_SERVICE])?;
         NODE_FILES.iter().try_for_each(|path| self.host.remove(path))

@@ -202,6 +202,7 @@ async fn bad_flags_and_missing_programs_are_named() {
             "use --nodepool-name",
         ),
         (format!("{JOIN} --node-type=local"), "--node-type"),
+        (format!("fd00::1:6443,{JOIN}"), "in brackets"),
         (
             format!("{JOIN} --pause-image=p"),
             "not supported: set the sandbox image",
@@ -252,5 +253,47 @@ async fn a_machine_that_is_in_use_is_left_alone() {
         assert_eq!(machine.file_tree(), before);
         let result = reset(&machine).await;
         assert_eq!(machine.file_tree() != before, is_ours, "{file}: {result:?}");
+    }
+}
+
+#[tokio::test]
+async fn kubeadm_and_the_kubelet_get_the_proxy_whichever_has_it() {
+    const URL: &str = "http://u:hunter2@web:3128";
+    let kubelet_variables = "etc/systemd/system/kubelet.service.d/tombolo-proxy.env";
+    for (is_in_shell, ending) in [(true, "true"), (true, "false"), (false, "true")] {
+        let mut machine = new_machine().await;
+        if is_in_shell {
+            machine.shell = vec![("HTTPS_PROXY", URL.to_owned())];
+        } else {
+            machine.write(
+                "etc/systemd/system/kubelet.service",
+                &format!("Environment=HTTPS_PROXY={URL}"),
+            );
+        }
+        let before = machine.file_tree();
+        let script = format!(
+            r#"echo "uses proxy \"$HTTPS_PROXY\"" >&2; cp root/{kubelet_variables} seen; {WRITE_FILES}; {ending}"#
+        );
+        set_kubeadm(&machine, "v1.34.0", &script);
+        let (Ok(text) | Err(text)) = join(&machine, JOIN).await;
+        assert!(
+            text.contains("uses proxy \"http://…@web:3128\"") && !text.contains("hunter2"),
+            "{text}"
+        );
+        assert_eq!(recorded(&machine, "seen").contains(URL), is_in_shell);
+        if ending == "false" {
+            assert_eq!(machine.file_tree(), before);
+            continue;
+        }
+        // Without the edge proxy, the kubelet needs them again.
+        machine.leave(&[]).await.unwrap();
+        assert_eq!(machine.root().join(kubelet_variables).exists(), is_in_shell);
+        reset(&machine).await.unwrap();
+        assert!(
+            !machine
+                .root()
+                .join("etc/systemd/system/kubelet.service.d")
+                .exists()
+        );
     }
 }

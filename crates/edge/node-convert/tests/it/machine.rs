@@ -13,6 +13,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use kube_http::UserInfo;
+use node_convert::{JoinArgs, LeaveArgs, ProxyVariables};
 use serde_json::{Value, json};
 use testplane::TestPlane;
 use tokio::net::TcpListener;
@@ -35,6 +36,8 @@ pub(crate) struct Machine {
     pub(crate) plane: TestPlane,
     pub(crate) interrupt: runtime::CancellationToken,
     health_port: u16,
+    /// The environment of `join` and `leave`.
+    pub(crate) shell: Vec<(&'static str, String)>,
     is_healthy: Arc<AtomicBool>,
     _serial: MutexGuard<'static, ()>,
 }
@@ -86,6 +89,7 @@ impl Machine {
             plane,
             interrupt: runtime::CancellationToken::new(),
             health_port,
+            shell: Vec::new(),
             is_healthy,
             _serial: SERIAL.lock().await,
         };
@@ -197,11 +201,17 @@ impl Machine {
         parsed.map(|cli| cli.args).map_err(|error| error.to_string())
     }
 
+    fn shell(&self) -> ProxyVariables {
+        ProxyVariables::read(|name| Some(self.shell.iter().find(|it| it.0 == name)?.1.clone()))
+    }
+
     /// Runs `join`, and returns its output or error.
     pub(crate) async fn join(&self, pool: &str, flags: &[&str]) -> Result<String, String> {
         let mut out = Vec::new();
         let port = self.health_port.to_string();
-        let args = self.parse(&[&["--serve-port", &port, "--nodepool-name", pool], flags].concat())?;
+        let mut args: JoinArgs =
+            self.parse(&[&["--serve-port", &port, "--nodepool-name", pool], flags].concat())?;
+        args.host.shell = self.shell();
         let result = node_convert::join(
             &args,
             &self.path_outside_root("program"),
@@ -216,7 +226,9 @@ impl Machine {
 
     pub(crate) async fn leave(&self, flags: &[&str]) -> Result<String, String> {
         let mut out = Vec::new();
-        let result = node_convert::leave(&self.parse(flags)?, &mut out).await;
+        let mut args: LeaveArgs = self.parse(flags)?;
+        args.host.shell = self.shell();
+        let result = node_convert::leave(&args, &mut out).await;
         result
             .map(|()| String::from_utf8(out).unwrap())
             .map_err(|error| error.to_string())

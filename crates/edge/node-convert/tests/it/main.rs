@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod http_proxy;
 mod kubeadm;
 mod machine;
 mod upgrade;
@@ -122,6 +123,33 @@ async fn a_failure_at_any_step_is_undone() {
         assert_eq!(machine.file_tree(), before, "step {step}");
         assert_eq!(machine.labels().await, json!({}));
     }
+}
+
+#[tokio::test]
+async fn an_interrupted_conversion_is_undone() {
+    let machine = Machine::start().await;
+    let before = machine.file_tree();
+    machine.set_proxy_unready();
+    let interrupting = async {
+        while !machine
+            .root()
+            .join("etc/systemd/system/tombolo-edge.service")
+            .exists()
+        {
+            tokio::task::yield_now().await;
+        }
+        machine.interrupt.cancel();
+    };
+    let (result, ()) = tokio::join!(machine.join("site", &[]), interrupting);
+    assert_eq!(result.unwrap_err(), "interrupted");
+    assert_eq!((machine.file_tree(), machine.labels().await), (before, json!({})));
+}
+
+#[tokio::test]
+async fn a_pool_that_does_not_exist_is_named_in_a_warning() {
+    let machine = Machine::start().await;
+    let output = machine.join("stie", &["--keep-containers"]).await.unwrap();
+    assert!(output.contains("Warning: --nodepool-name \"stie\""), "{output}");
 }
 
 #[tokio::test]

@@ -78,6 +78,7 @@ impl EdgeNode {
 
     async fn upgrade(&self, on_line: impl FnMut(&str) -> bool + Send + 'static) -> Result<(), String> {
         let args = node_convert::HostArgs {
+            shell: node_convert::ProxyVariables::default(),
             edge: true,
             node_name: None,
             root: Some(self.machine.root()),

@@ -26,7 +26,7 @@ use self::credentials::{Credential, Credentials};
 pub use self::dial::Dialer;
 use self::pool::Pool;
 pub(crate) use self::pool::{DedicatedConnection, NotSent};
-pub(crate) use self::proxy::Proxy;
+pub(crate) use self::proxy::{Proxy, Variables, process_variable};
 pub use self::tls::BundleVerifier;
 pub use self::traffic::{CountingStream, traffic_metrics};
 use crate::error::{BoxError, Error};

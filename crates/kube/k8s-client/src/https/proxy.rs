@@ -11,6 +11,13 @@ use percent_encoding::percent_decode_str;
 
 use crate::error::{BoxError, Error};
 
+/// Looks up an environment variable.
+pub(crate) type Variables<'a> = &'a (dyn Fn(&str) -> Option<String> + Sync);
+
+pub(crate) fn process_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
 /// A proxy. It has no `Debug`, because it holds a password.
 #[derive(Clone)]
 pub(crate) struct Proxy {
@@ -30,9 +37,17 @@ pub(super) enum Protocol {
 impl Proxy {
     /// Returns the proxy for a configuration's server, if any.
     pub(crate) fn from_config(config: &kube::Config) -> Result<Option<Self>, Error> {
+        Self::from_config_in(config, &process_variable)
+    }
+
+    /// Like [`Proxy::from_config`], in an environment that may not be this process's.
+    pub(crate) fn from_config_in(
+        config: &kube::Config,
+        variable: Variables<'_>,
+    ) -> Result<Option<Self>, Error> {
         let proxy = match &config.proxy_url {
             Some(url) => Self::parse("proxy-url", &url.to_string()).map(Some),
-            None => Self::from_variables(&config.cluster_url, |name| std::env::var(name).ok()),
+            None => Self::from_variables(&config.cluster_url, variable),
         };
         proxy.map_err(Error::Config)
     }
