@@ -21,6 +21,7 @@ pub enum Reason {
     NotReadyInPool,
     NoPoolSelected,
     NoEndpointInPool,
+    ProxyUpgradeFailed,
 }
 
 /// What is wrong, and with which object. A problem of the pools themselves has no object.

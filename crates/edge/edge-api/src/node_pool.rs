@@ -1,6 +1,7 @@
 //! NodePool in its three versions: a group of nodes, usually one site.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use crd::{Column, Crd, Scope, Version};
 use crd_derive::View;
@@ -135,6 +136,41 @@ pub struct Status {
     pub leader_last_elected_time: Option<Time>,
     /// How many leaders there are.
     pub leader_num: Option<i32>,
+    /// The state of the upgrade that the condition `ProxyUpgraded` describes.
+    pub proxy_upgrade: Option<ProxyUpgrade>,
+}
+
+/// What the controller must remember of a pool's upgrade, because it outlasts the Jobs and the nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct ProxyUpgrade {
+    /// The requested image.
+    pub image: String,
+    /// The revision of the request.
+    pub revision: i64,
+    /// Whether a node has a Job, or has failed.
+    pub active: bool,
+    /// The first failure, which has stopped the upgrade.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<NodeFailure>,
+    /// The pool that has failed with this image. This one waits until that one has the image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<String>,
+}
+
+/// The failed upgrade of a node's proxy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+pub struct NodeFailure {
+    /// The name of the Node.
+    pub node: String,
+    /// Why it failed.
+    pub cause: String,
+}
+
+impl fmt::Display for NodeFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {}: {}", self.node, self.cause)
+    }
 }
 
 /// A leader of a pool.

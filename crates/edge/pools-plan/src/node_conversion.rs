@@ -5,6 +5,7 @@
 mod job;
 pub mod upgrade;
 mod upgrade_job;
+mod upgrade_status;
 
 use std::sync::Arc;
 

@@ -23,6 +23,7 @@ const EXAMPLES: usize = 10;
 enum Reason {
     PoolOffline,
     PoolNodesNotReady,
+    ProxyUpgradeFailed,
     RegionWithoutEndpoint,
     NotReadyInPool,
     NoPoolSelected,
@@ -35,9 +36,14 @@ enum Reason {
 }
 
 const AT_RISK: &str = "EdgeNodesAtRisk";
-const REASONS: [(Reason, &str, Severity); 9] = [
+const REASONS: [(Reason, &str, Severity); 10] = [
     (Reason::PoolOffline, "PoolOffline", Severity::Error),
     (Reason::PoolNodesNotReady, "PoolNodesNotReady", Severity::Warning),
+    (
+        Reason::ProxyUpgradeFailed,
+        "ProxyUpgradeFailed",
+        Severity::Warning,
+    ),
     (
         Reason::RegionWithoutEndpoint,
         "RegionWithoutEndpoint",
@@ -180,6 +186,10 @@ fn summary(reason: Reason, object: &str, pools: usize, clusters: usize) -> Strin
             "{} nodes that are not ready",
             pluralize(pools, "pool has", "pools have")
         ),
+        Reason::ProxyUpgradeFailed => format!(
+            "the upgrade of edge proxies has failed in {}",
+            pluralize(pools, "pool", "pools")
+        ),
         Reason::RegionWithoutEndpoint if object.is_empty() => "more regions have no endpoint".to_owned(),
         Reason::RegionWithoutEndpoint => format!("the region of {object} has no endpoint"),
         Reason::NotReadyInPool => of_object("is not ready", "more workloads are not ready in their pools"),
@@ -260,6 +270,14 @@ fn next_steps(reason: Reason, entry: &Entry<'_>, kubectl: &str) -> Vec<(&'static
             hint(
                 "Check the site's power and link, then on a node",
                 "tombolo edge status".to_owned(),
+            );
+        }
+        Reason::ProxyUpgradeFailed => {
+            hint("See its progress", format!("{kubectl} describe nodepool {pool}"));
+            let kubeconfig = kubectl.trim_start_matches("kubectl");
+            hint(
+                "Retry, or go back",
+                format!("tombolo edge upgrade{kubeconfig} --pool {pool} --image IMAGE"),
             );
         }
         Reason::RegionWithoutEndpoint => {

@@ -88,6 +88,7 @@ fn findings(snapshot: &Snapshot) -> Vec<Finding> {
     pools::check_regions(snapshot, &mut found);
     found.retain(|it| !pools.is_offline(&it.pool));
     pools.check(&mut found);
+    pools::check_upgrades(snapshot, &mut found);
     services::check(snapshot, &pools, &mut found);
     found
 }

@@ -1,4 +1,4 @@
-//! Checks the nodes of each pool, and the endpoints of each region.
+//! Checks the nodes and the proxy upgrade of each pool, and the endpoints of each region.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,10 +6,13 @@ use std::sync::Arc;
 use edge_api::gateway::Gateway;
 use edge_api::health::{Reason, Subject};
 use edge_api::keys::OFFLINE_READY_CONDITION;
+use edge_api::node_pool::{NodeFailure, NodePool};
+use edge_api::proxy_upgrade;
 use edge_api::raven::{GATEWAY_LABEL, PROXY, PROXY_ELECTED_CONDITION, TUNNEL, TUNNEL_ELECTED_CONDITION};
 use machinery::json::text;
 use machinery::meta;
-use serde_json::Value;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
 
 use super::{Finding, Snapshot};
 use crate::gateway::election::DISABLED_REASON;
@@ -77,19 +80,42 @@ impl<'a> Pools<'a> {
             } else if let Some(names) = names(&|it| !pool.is_empty() && !node::is_ready(it)) {
                 add(Reason::PoolNodesNotReady, names);
             }
-            let is_at_risk = |node: &Value| {
-                matches!(
-                    text(&condition(node, OFFLINE_READY_CONDITION)["status"]),
-                    "False" | "Unknown"
-                )
-            };
-            if let Some((names, first)) = names(&is_at_risk).zip(nodes.iter().find(|it| is_at_risk(it))) {
-                let why = text(&condition(first, OFFLINE_READY_CONDITION)["message"]);
+            let mut at_risk = BTreeMap::<_, Vec<_>>::new();
+            for node in nodes {
+                let offline_ready = condition(node, OFFLINE_READY_CONDITION);
+                if matches!(text(&offline_ready["status"]), "False" | "Unknown") {
+                    at_risk
+                        .entry(text(&offline_ready["message"]))
+                        .or_default()
+                        .push(meta::name(node));
+                }
+            }
+            for (why, names) in at_risk {
+                let names = join_truncated(names);
                 add(
                     Reason::EdgeNodesAtRisk,
                     format!("{names} may not survive a reboot while offline: {why}"),
                 );
             }
+        }
+    }
+}
+
+/// It covers offline pools too, because the new proxy may be the cause.
+pub(super) fn check_upgrades(snapshot: &Snapshot, found: &mut Vec<Finding>) {
+    for pool in &snapshot.pools {
+        let upgraded = condition(pool, proxy_upgrade::CONDITION);
+        if upgraded["reason"] == json!(proxy_upgrade::Reason::UpgradeFailed) {
+            let state = NodePool::view(pool).status().proxy_upgrade();
+            let message = match NodeFailure::deserialize(state.failure().json()) {
+                Ok(failure) => format!("{}: {failure}", state.image()),
+                Err(_) => text(&upgraded["message"]).to_owned(),
+            };
+            found.push(Finding::new(
+                Subject::new(Reason::ProxyUpgradeFailed),
+                meta::name(pool),
+                message,
+            ));
         }
     }
 }

@@ -4,23 +4,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use edge_api::NODE_POOLS;
 use edge_api::builtin::{JOBS, NODES};
 use edge_api::keys::NODE_CONVERSION_FINALIZER;
-use edge_api::node_pool::NodePool;
+use edge_api::node_pool::{NodeFailure, ProxyUpgrade};
 use edge_api::proxy_upgrade::{
-    CONDITION, CONFIG_MAP, IMAGE_ANNOTATION, Reason, Request, SKIP_LABEL, VERSION_ANNOTATION,
-    reported_version,
+    CONFIG_MAP, IMAGE_ANNOTATION, Reason, Request, SKIP_LABEL, VERSION_ANNOTATION, reported_version,
 };
 use jiff::Timestamp;
-use machinery::json::text;
+use machinery::meta;
 use machinery::reconcile::{Action, Plan};
-use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
+use super::upgrade_status::{self, Report};
 use super::{Stage, delete_job, is_edge, job, upgrade_job};
 use crate::node::{self, is_ready};
-use crate::upgrade::{is_controlled_by, new_condition};
+use crate::upgrade::is_controlled_by;
 
 /// The inputs for planning the upgrades of all pools.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +56,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
             (Some(Ok(request)), Some(own_image)) => {
                 let upgrade = PoolUpgrade {
                     pool,
+                    stored: upgrade_status::state(pool, &request),
                     request,
                     own_image,
                     nodes: Progress::default(),
@@ -73,7 +72,14 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
             )),
             (None, _) => None,
         };
-        reports.push((&**pool, problem.map(|problem| (Reason::UpgradeFailed, problem))));
+        reports.push((
+            &**pool,
+            problem.map(|message| Report {
+                reason: Reason::UpgradeFailed,
+                message,
+                state: None,
+            }),
+        ));
     }
 
     let jobs: BTreeMap<_, _> = snapshot
@@ -114,20 +120,16 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
             reason = Reason::Upgrading;
             upgrade.start_jobs(snapshot.namespace, &mut plan);
         }
-        let mut message = upgrade.request.message_prefix() + &upgrade.nodes.message();
         let failed = first.nodes.failure.as_ref().map(|_| meta::name(first.pool));
-        if let Some(pool) = failed
+        let held_by = failed
             .or(held_by)
-            .filter(|_| matches!(reason, Reason::Waiting | Reason::NodesOffline))
-        {
-            message += &format!("; pool {pool} has failed");
-        }
-        reports.push((upgrade.pool, Some((reason, message))));
+            .filter(|_| matches!(reason, Reason::Waiting | Reason::NodesOffline));
+        reports.push((upgrade.pool, Some(upgrade.report(reason, held_by))));
     }
     // The conditions come first, so that they are written even if the API server refuses a Job.
     let reports = reports
         .into_iter()
-        .filter_map(|(pool, report)| set_condition(pool, report, snapshot.now));
+        .filter_map(|(pool, report)| upgrade_status::write(pool, report, snapshot.now));
     reports.chain(plan.actions).collect()
 }
 
@@ -147,13 +149,13 @@ fn add_node<'a>(
         let former = pools
             .values_mut()
             .filter(|it| it.request == *request)
-            .max_by_key(|it| it.has_begun());
+            .max_by_key(|it| it.stored.active);
         if let Some(PoolUpgrade { nodes, .. }) = former {
             let cause = upgrade_job::failure(job, &pods_of(snapshot, job));
-            nodes.failure = nodes
-                .failure
-                .take()
-                .or(cause.map(|it| format!("node {name}: {it}")));
+            nodes.failure = nodes.failure.take().or(cause.map(|cause| NodeFailure {
+                node: name.to_owned(),
+                cause,
+            }));
             nodes.active.push(name.to_owned());
         }
     }
@@ -206,7 +208,10 @@ fn track_job(
         let (name, note) = (meta::name(node), if is_ready(node) { "" } else { " (not ready)" });
         nodes.active.push(format!("{name}{note}"));
         if let Some(cause) = upgrade_job::failure(job, &pods).filter(|_| is_kept) {
-            nodes.failure.get_or_insert(format!("node {name}: {cause}"));
+            nodes.failure.get_or_insert(NodeFailure {
+                node: name.to_owned(),
+                cause,
+            });
         }
     }
     let record = record_image(node, Some(&request.image)).filter(|_| stage == Stage::Succeeded);
@@ -219,30 +224,31 @@ fn track_job(
 struct PoolUpgrade<'a> {
     pool: &'a Value,
     request: Request,
+    /// The state that the last plan has left.
+    stored: ProxyUpgrade,
     own_image: &'a str,
     nodes: Progress<'a>,
 }
 
 impl PoolUpgrade<'_> {
-    /// Returns the pool's message for this request.
-    fn reported(&self) -> Option<&str> {
-        text(&conditions::condition(self.pool, CONDITION)?["message"])
-            .strip_prefix(&self.request.message_prefix())
-    }
-
-    fn has_begun(&self) -> bool {
-        self.reported()
-            .is_some_and(|it| it.contains("; upgrading: ") || it.contains("; node "))
+    fn report(&self, reason: Reason, held_by: Option<&str>) -> Report {
+        let hold = held_by.map(|pool| format!("; pool {pool} has failed"));
+        Report {
+            reason,
+            message: self.request.message_prefix() + &self.nodes.message() + &hold.unwrap_or_default(),
+            state: Some(ProxyUpgrade {
+                active: !self.nodes.active.is_empty() || self.nodes.failure.is_some(),
+                failure: self.nodes.failure.clone(),
+                held_by: held_by.map(str::to_owned),
+                ..upgrade_status::initial_state(&self.request)
+            }),
+        }
     }
 
     /// Returns the pool whose failure this request has waited for, until that pool has the image. Taking it back, or
     /// deleting it, makes the image no better.
     fn held_by(&self, pools: &BTreeMap<&str, Self>) -> Option<&str> {
-        let failed = self
-            .reported()?
-            .strip_suffix(" has failed")?
-            .rsplit_once("; pool ")?
-            .1;
+        let failed = self.stored.held_by.as_deref()?;
         let is_repaired = pools.get(failed).is_some_and(|it| {
             it.request.image == self.request.image
                 && it.nodes.upgraded > 0
@@ -252,15 +258,15 @@ impl PoolUpgrade<'_> {
     }
 
     /// Returns the reported failure if its node has left the pool. Its Job goes with it, and the image is no better for that.
-    fn failure_of_departed_node(&self, nodes: &[Arc<Value>]) -> Option<String> {
-        let (name, cause) = self.reported()?.split_once("; node ")?.1.split_once(": ")?;
+    fn failure_of_departed_node(&self, nodes: &[Arc<Value>]) -> Option<NodeFailure> {
+        let failure = self.stored.failure.as_ref()?;
         let is_member = |it: &Arc<Value>| {
-            meta::name(it) == name
+            meta::name(it) == failure.node
                 && node::pool(it) == Some(meta::name(self.pool))
                 && is_edge(it)
                 && !meta::is_deleting(it)
         };
-        (!nodes.iter().any(is_member)).then(|| format!("node {name}: {cause}"))
+        (!nodes.iter().any(is_member)).then(|| failure.clone())
     }
 
     fn start_jobs(&self, namespace: &str, plan: &mut Plan) {
@@ -299,7 +305,7 @@ struct Progress<'a> {
     /// The nodes that have an upgrade Job.
     active: Vec<String>,
     /// The first failure among those.
-    failure: Option<String>,
+    failure: Option<NodeFailure>,
     /// The ready nodes that need a Job, each with what is left of its conversion.
     pending: Vec<(&'a Value, Option<&'a Value>)>,
     offline: Vec<&'a str>,
@@ -346,7 +352,10 @@ impl Progress<'_> {
             Some(format!("{upgraded} of {total} nodes upgraded")),
             list("offline", offline),
             list("skipped", skipped),
-            failure.clone().or_else(|| list("upgrading", &active)),
+            failure
+                .as_ref()
+                .map(ToString::to_string)
+                .or_else(|| list("upgrading", &active)),
         ];
         Vec::from_iter(parts.into_iter().flatten()).join("; ")
     }
@@ -363,22 +372,4 @@ fn record_image(node: &Value, image: Option<&str>) -> Option<Action> {
     let recorded = [IMAGE_ANNOTATION, VERSION_ANNOTATION].map(|it| meta::annotation(node, it));
     let patch = json!({"metadata": {"annotations": {IMAGE_ANNOTATION: image, VERSION_ANNOTATION: version}}});
     (recorded != [image, version]).then(|| Action::patch(&NODES, node, patch))
-}
-
-fn set_condition(pool: &Value, report: Option<(Reason, String)>, now: Timestamp) -> Option<Action> {
-    let old = NodePool::view(pool).status().conditions().as_slice();
-    let new = match report {
-        Some((reason, message)) => {
-            let condition = new_condition(
-                CONDITION,
-                reason == Reason::Upgraded,
-                text(&json!(reason)),
-                &message,
-                now,
-            );
-            conditions::merge(old, condition)
-        }
-        None => old.iter().filter(|it| it["type"] != CONDITION).cloned().collect(),
-    };
-    (new != old).then(|| Action::patch_status(&NODE_POOLS, pool, json!({"conditions": new})))
 }

@@ -13,7 +13,7 @@ const VERSIONS: [&str; 3] = ["v1alpha1", "v1beta1", V1BETA2];
 const V1BETA2: &str = "v1beta2";
 
 /// The fields that not every version has, and the versions that have them.
-const VERSION_SPECIFIC_FIELDS: [(&str, &str, &[&str]); 12] = [
+const VERSION_SPECIFIC_FIELDS: [(&str, &str, &[&str]); 13] = [
     ("spec", "selector", &["v1alpha1"]),
     ("spec", "hostNetwork", &["v1beta1", V1BETA2]),
     ("spec", "interConnectivity", &[V1BETA2]),
@@ -26,6 +26,7 @@ const VERSION_SPECIFIC_FIELDS: [(&str, &str, &[&str]); 12] = [
     ("status", "leaderEndpoints", &[V1BETA2]),
     ("status", "leaderLastElectedTime", &[V1BETA2]),
     ("status", "leaderNum", &[V1BETA2]),
+    ("status", "proxyUpgrade", &[V1BETA2]),
 ];
 
 /// The stash key that records the origin of the host-network annotation in an older version. `added` means that the

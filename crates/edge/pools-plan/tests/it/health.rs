@@ -318,3 +318,52 @@ fn a_thousand_failing_pools_are_counted_in_a_small_report() {
     );
     assert!(json!(problems).to_string().len() < 4000);
 }
+
+#[test]
+fn each_node_at_risk_is_reported_with_its_own_message() {
+    let mut sites = Sites::new();
+    let states = [
+        ("False", "disk"),
+        ("Unknown", "silent"),
+        ("False", "disk"),
+        ("True", "fine"),
+    ];
+    for (index, (status, message)) in states.into_iter().enumerate() {
+        let conditions = json!([{"type": "Ready", "status": "True"}, {"type": "OfflineReady", "status": status, "message": message}]);
+        let node = Value::clone(&node(&format!("n{index}"), "a", ""));
+        sites
+            .snapshot
+            .nodes
+            .push(merged(node, json!({"status": {"conditions": conditions}})).into());
+    }
+    assert_eq!(
+        sites.after(3),
+        "EdgeNodesAtRisk() a: n0, n2 may not survive a reboot while offline: disk; \
+         EdgeNodesAtRisk() a: n1 may not survive a reboot while offline: silent"
+    );
+}
+
+#[test]
+fn a_failed_upgrade_is_reported_also_if_its_pool_is_offline() {
+    let state = json!({"image": "new", "failure": {"node": "a-1", "cause": "ErrImagePull"}});
+    for (reason, state, expected) in [
+        (
+            "UpgradeFailed",
+            &state,
+            "; ProxyUpgradeFailed() a: new: node a-1: ErrImagePull",
+        ),
+        ("UpgradeFailed", &Value::Null, "; ProxyUpgradeFailed() a: why"),
+        ("Waiting", &Value::Null, ""),
+    ] {
+        let mut sites = Sites::new();
+        let pool = merged(
+            object("a", failed("ProxyUpgraded", reason)),
+            json!({"status": {"proxyUpgrade": state}}),
+        );
+        (sites.snapshot.pools, sites.snapshot.nodes) = (vec![pool.into()], vec![node("a-1", "a", "Unknown")]);
+        assert_eq!(
+            sites.after(3),
+            format!("PoolOffline() a: no node reports{expected}")
+        );
+    }
+}

@@ -78,6 +78,7 @@ fn every_reason_has_a_next_step_without_a_members_text() {
         Reason::NotReadyInPool,
         Reason::NoPoolSelected,
         Reason::NoEndpointInPool,
+        Reason::ProxyUpgradeFailed,
     ] {
         let found = report(&fleet([cluster(
             "a",
