@@ -72,9 +72,7 @@ impl Workloads {
         // The API server cannot reach a pod behind NAT, and an unavailable APIService blocks the deletion of namespaces.
         let in_cloud = json!({"matchExpressions": [{"key": EDGE_WORKER_LABEL, "operator": "NotIn", "values": ["true"]}]});
         let affinity = match meta::name(deployment) {
-            AGENT => {
-                json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": in_cloud}]})
-            }
+            AGENT => fleet_api::install::agent_node_affinity(),
             _ => json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [in_cloud]}}),
         };
         if let Some(name) = &self.tls_secret {

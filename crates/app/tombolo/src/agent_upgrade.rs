@@ -99,7 +99,10 @@ pub(crate) async fn start(
 pub(crate) async fn run_in_member(args: TargetArgs) -> anyhow::Result<()> {
     let member = k8s_client::Client::in_cluster()?.with_user_agent("tombolo-upgrade");
     let (env, shutdown) = (Env::system(), tombolo_node::process::shutdown_on_signal()?);
-    let running = agent::upgrade::run(&member, &args.image, args.timeout, &env);
+    let job = std::env::var(fleet_api::install::UPGRADE_JOB_VARIABLE)
+        .ok()
+        .filter(|it| !it.is_empty());
+    let running = agent::upgrade::run(&member, job.as_deref(), &args.image, args.timeout, &env);
     let outcome = shutdown
         .run_until_cancelled(running)
         .await

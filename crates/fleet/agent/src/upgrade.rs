@@ -15,6 +15,7 @@ use fleet_api::kubernetes::{DEPLOYMENTS, JOBS, LEASES, PODS};
 use fleet_api::names::{AGENT, SYSTEM_NAMESPACE};
 use k8s_client::{Client, DeleteOptions, ListOptions, Patch, Propagation};
 use machinery::meta;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -26,22 +27,64 @@ use crate::{Config, Error, HubConnector};
 const NAMESPACE: Option<&str> = Some(SYSTEM_NAMESPACE);
 /// On the Deployment: the image of the Job that started last. One that is being deleted may still be running.
 const REQUESTED: &str = "clusters.tombolo.io/requested-image";
+/// On the Deployment: a [`Failure`].
+const FAILED: &str = "clusters.tombolo.io/failed-upgrade";
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 const SUPERVISION_PERIOD: Duration = Duration::from_secs(20);
 
+/// Why a Job has left the agent with its earlier image.
+#[derive(Serialize, Deserialize)]
+struct Failure {
+    job: String,
+    cause: String,
+}
+
 /// Runs `image` as a check, and then as the agent. Each has `timeout`. Returns what has happened.
+///
+/// The Job with the UID `job` retries every pod that fails. After a verdict, the further pods repeat it and change nothing.
 ///
 /// # Errors
 /// [`Error::Upgrade`] if the agent is left with its earlier image.
-pub async fn run(member: &Client, image: &str, timeout: Duration, env: &Env) -> Result<&'static str, Error> {
-    let request = json!({"metadata": {"annotations": {REQUESTED: image}}});
-    if let Err(error) = member
-        .patch(&DEPLOYMENTS, NAMESPACE, AGENT, None, Patch::Merge, &request)
-        .await
-        && !error.is_not_found()
-    {
-        return Err(Error::context("annotate the agent's Deployment")(error));
+pub async fn run(
+    member: &Client,
+    job: Option<&str>,
+    image: &str,
+    timeout: Duration,
+    env: &Env,
+) -> Result<&'static str, Error> {
+    let deployment = member.get_opt(&DEPLOYMENTS, NAMESPACE, AGENT).await;
+    let deployment = deployment
+        .map_err(Error::context("read the agent's Deployment"))?
+        .unwrap_or_default();
+    let failure =
+        meta::annotation(&deployment, FAILED).and_then(|it| serde_json::from_str::<Failure>(it).ok());
+    if let Some(failure) = failure.filter(|it| Some(it.job.as_str()) == job) {
+        return Err(Error::Upgrade(failure.cause));
     }
+    annotate(member, json!({REQUESTED: image, FAILED: null})).await?;
+    let result = upgrade(member, image, timeout, env).await;
+    if let (Some(job), Err(Error::Upgrade(cause))) = (job, &result) {
+        let failure = json!(Failure {
+            job: job.to_owned(),
+            cause: cause.clone()
+        });
+        let _tried_again_otherwise = annotate(member, json!({FAILED: failure.to_string()})).await;
+    }
+    result
+}
+
+async fn annotate(member: &Client, annotations: Value) -> Result<(), Error> {
+    let patch = json!({"metadata": {"annotations": annotations}});
+    match member
+        .patch(&DEPLOYMENTS, NAMESPACE, AGENT, None, Patch::Merge, &patch)
+        .await
+    {
+        Err(error) if !error.is_not_found() => Err(Error::context("annotate the agent's Deployment")(error)),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+async fn upgrade(member: &Client, image: &str, timeout: Duration, env: &Env) -> Result<&'static str, Error> {
     let deployment = settled(member, env).await?;
     match agent_image(&deployment) {
         None => return Ok("Skipped: the agent does not run in a pod"),

@@ -29,6 +29,11 @@ use crate::observer::Unattended;
 use crate::write::Tracking;
 use crate::{DryRunMode, Error};
 
+/// How long the Job's pod stays on a node that is lost, in place of Kubernetes' 5 minutes.
+const LOST_NODE_SECONDS: u32 = 30;
+/// The time for Kubernetes to notice a lost node, and for the Job to start its further pods.
+const RETRY_ALLOWANCE: Duration = Duration::from_mins(2);
+
 #[derive(Debug, Default)]
 pub struct Request {
     pub image: String,
@@ -55,6 +60,12 @@ fn id(cluster: &Value) -> &str {
 }
 
 impl Member {
+    /// Whether its agent was installed with `--no-node-affinity`. Such a cluster may refuse a Job that has one.
+    fn lacks_node_affinity(&self) -> bool {
+        let deployment = self.deployment.as_ref().filter(|it| agent_image(it).is_some());
+        deployment.is_some_and(|it| it["spec"]["template"]["spec"]["affinity"]["nodeAffinity"].is_null())
+    }
+
     /// Returns why it takes no part. One that has the image does, because an earlier upgrade may be about to change that.
     pub fn skip_reason(&self) -> Option<&'static str> {
         let (cluster, deployment) = (ManagedCluster::view(&self.cluster), self.deployment.as_ref());
@@ -85,41 +96,48 @@ fn job(name: &str, request: &Request, members: &[&Member]) -> Value {
     };
     let mut pod = install::agent(&options)["spec"]["template"]["spec"].take();
     merge_patch(&mut pod, &json!({"restartPolicy": "Never", "volumes": null}));
+    let job_uid = json!({"fieldRef": {"fieldPath": "metadata.labels['controller-uid']"}});
     let container = json!({
-        "args": request.job_arguments,
-        "terminationMessagePolicy": "FallbackToLogsOnError", "env": null, "volumeMounts": null, "livenessProbe": null, "readinessProbe": null,
+        "args": request.job_arguments, "env": [{"name": install::UPGRADE_JOB_VARIABLE, "valueFrom": job_uid}],
+        "terminationMessagePolicy": "FallbackToLogsOnError", "volumeMounts": null, "livenessProbe": null, "readinessProbe": null,
     });
     merge_patch(&mut pod["containers"][0], &container);
+    if !members.iter().any(|it| it.lacks_node_affinity()) {
+        pod["affinity"] = json!({"nodeAffinity": install::agent_node_affinity()});
+    }
+    // They come first, because the first toleration that matches a taint decides when the pod is evicted.
+    let lost_node = ["not-ready", "unreachable"].map(|it| {
+        json!({"key": format!("node.kubernetes.io/{it}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS})
+    });
     // A pull secret or a taint that a cluster lacks does no harm there.
-    for (field, given) in [
-        ("imagePullSecrets", &request.pull_secrets),
-        ("tolerations", &request.tolerations),
+    for (field, own, given) in [
+        ("imagePullSecrets", &[][..], &request.pull_secrets),
+        ("tolerations", &lost_node[..], &request.tolerations),
     ] {
         let found = members
             .iter()
             .flat_map(|it| &it.deployment)
             .flat_map(|it| items(&it["spec"]["template"]["spec"][field]));
         let mut seen = BTreeSet::new();
-        pod[field] = found
+        pod[field] = own
+            .iter()
+            .chain(found)
             .chain(given)
             .filter(|it| seen.insert(it.to_string()))
             .cloned()
             .collect();
     }
-    // Only a pod that was evicted, could not start or has lost its node is retried.
-    let rules = json!([
-        {"action": "Count", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
-        {"action": "FailJob", "onExitCodes": {"operator": "NotIn", "values": [128, 255]}},
-    ]);
+    // With a podFailurePolicy, a pod would be replaced only once its kubelet reports its end, which a lost node never
+    // does. So every pod is retried, and after a verdict on the image the further ones only repeat that.
     json!({
         "apiVersion": "batch/v1", "kind": "Job",
         "metadata": {"namespace": SYSTEM_NAMESPACE, "name": name, "annotations": {run::RUN: "before"}},
-        "spec": {"backoffLimit": 2, "podFailurePolicy": {"rules": rules}, "template": {"spec": pod}},
+        "spec": {"backoffLimit": 2, "template": {"spec": pod}},
     })
 }
 
 fn rollout(name: &str, request: &Request) -> Value {
-    let deadline = format!("{}s", 2 * request.timeout.as_secs());
+    let deadline = format!("{}s", (2 * request.timeout + RETRY_ALLOWANCE).as_secs());
     let mut spec = json!({"subscription": name, "waves": [{"name": "first", "count": 1}], "maxConcurrent": "10%", "progressDeadline": deadline});
     request.rollout.iter().for_each(|it| merge_patch(&mut spec, it));
     let metadata = json!({"namespace": SYSTEM_NAMESPACE, "name": name, "annotations": {FAIL_FAST: "true"}});
@@ -167,6 +185,14 @@ pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<O
     let unfinished = Vec::from_iter(earlier.iter().filter(is_unfinished).map(meta::namespaced_name));
     earlier.retain(|it| meta::kind(it) == SUBSCRIPTIONS.kind && !meta::is_deleting(it));
     let upgraded = Vec::from_iter(members.iter().filter(|it| it.skip_reason().is_none()));
+    let (without, with): (Vec<&Member>, Vec<&Member>) =
+        upgraded.iter().copied().partition(|it| it.lacks_node_affinity());
+    if let (Some(first), false) = (without.first(), with.is_empty()) {
+        hub.warn(&format!(
+            "the agent of cluster {:?} has no node affinity, so the Job has none and may run on edge nodes; upgrade such clusters separately",
+            meta::name(&first.cluster)
+        ));
+    }
     let objects = objects(&name, request, &upgraded);
     let options = |dry_run| Apply {
         tracking: Tracking::Annotation,
@@ -291,6 +317,32 @@ mod tests {
                 .unwrap_or("upgraded");
             assert!(reason.contains(expected), "{expected}: {reason}");
         }
+    }
+
+    #[test]
+    fn the_job_avoids_edge_nodes_unless_an_agent_does_not() {
+        let mut usual = deployment("a");
+        usual["spec"]["template"]["spec"]["affinity"] =
+            json!({"nodeAffinity": install::agent_node_affinity()});
+        for (deployment, has_affinity) in [(None, true), (Some(usual), true), (Some(deployment("a")), false)]
+        {
+            let job = job("x", &Request::default(), &[&member("", "", deployment)]);
+            let affinity = &job["spec"]["template"]["spec"]["affinity"]["nodeAffinity"];
+            assert_eq!(*affinity == install::agent_node_affinity(), has_affinity, "{job}");
+        }
+    }
+
+    #[test]
+    fn the_job_replaces_a_pod_on_a_lost_node_whatever_it_tolerates() {
+        let request = Request {
+            tolerations: vec![json!({"operator": "Exists"})],
+            ..Request::default()
+        };
+        let spec = &job("x", &request, &[])["spec"];
+        let seconds =
+            items(&spec["template"]["spec"]["tolerations"]).map(|it| it["tolerationSeconds"].as_u64());
+        assert_eq!(Vec::from_iter(seconds), [Some(30), Some(30), None]);
+        assert!(spec["podFailurePolicy"].is_null() && spec["backoffLimit"] == 2);
     }
 
     #[test]

@@ -23,3 +23,4 @@ mod retention;
 mod roots;
 mod steps;
 mod teams;
+mod upgrading;

@@ -12,6 +12,8 @@ pub const BOOTSTRAP_SECRET: &str = "clusternet-agent-bootstrap";
 pub const UPGRADE: &str = "clusters.tombolo.io/upgrade";
 /// The name of the agent's container.
 pub const CONTAINER: &str = "tombolo";
+/// In the environment of an upgrade's pod: the UID of its Job.
+pub const UPGRADE_JOB_VARIABLE: &str = "TOMBOLO_JOB_UID";
 /// The mount path of the bootstrap Secret.
 const MOUNT: &str = "/var/run/tombolo";
 /// The agent's default port for health and metrics.
@@ -44,6 +46,12 @@ pub fn bootstrap_secret(token: &str, ca: Option<&str>) -> Value {
         "apiVersion": "v1", "kind": "Secret", "type": "Opaque",
         "metadata": {"name": BOOTSTRAP_SECRET, "namespace": SYSTEM_NAMESPACE}, "data": data,
     })
+}
+
+/// Returns the node affinity of the agent and of its upgrade. It is a preference, because a member may have only edge nodes.
+pub fn agent_node_affinity() -> Value {
+    let in_cloud = json!({"matchExpressions": [{"key": "openyurt.io/is-edge-worker", "operator": "NotIn", "values": ["true"]}]});
+    json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": in_cloud}]})
 }
 
 /// Returns the agent's Deployment. Its ServiceAccount and RBAC objects come from [`member()`](super::member()).

@@ -9,7 +9,10 @@ mod member;
 
 use serde_json::{Value, json};
 
-pub use agent::{AgentOptions, BOOTSTRAP_SECRET, CONTAINER, UPGRADE, agent, agent_image, bootstrap_secret};
+pub use agent::{
+    AgentOptions, BOOTSTRAP_SECRET, CONTAINER, UPGRADE, UPGRADE_JOB_VARIABLE, agent, agent_image,
+    agent_node_affinity, bootstrap_secret,
+};
 pub use hub_cluster::controllers::{Controller, Registration};
 pub use hub_cluster::{HubClusterOptions, hub_cluster, join_account, people, roles};
 pub use member::{GroupResources, MemberOptions, agent_roles, member};
