@@ -139,8 +139,12 @@ impl AgentFlags {
     fn config(&self) -> anyhow::Result<Config> {
         let node = non_empty(&self.node_name).context("--node-name or NODE_NAME is required")?;
         let node_ip = non_empty(&self.node_ip).context("--node-ip or NODE_IP is required")?;
-        let node_ip: Ipv4Addr = (node_ip.parse().ok())
-            .with_context(|| format!("--node-ip {node_ip:?} is not an IPv4 address"))?;
+        let node_ip: Ipv4Addr = (node_ip.parse().ok()).with_context(|| {
+            format!(
+                "--node-ip {node_ip:?} is not an IPv4 address: {}",
+                edge_api::gateway::IPV4_ONLY
+            )
+        })?;
         match non_empty(&self.vpn_driver) {
             None | Some("wireguard") => {}
             Some("libreswan") => bail!(

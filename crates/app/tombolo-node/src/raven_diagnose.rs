@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use clock::Env;
 use edge_api::builtin::LEASES;
-use edge_api::gateway::Gateway;
+use edge_api::gateway::{Gateway, NodeInfo};
 use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, TUNNEL, TUNNEL_ELECTED_CONDITION};
 use k8s_client::{Client, Connection, ListOptions, Trust};
 use raven_plan::diagnosis::{EndpointReports, elected_agent};
@@ -115,6 +115,7 @@ async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Re
         }
         found.extend(elected_agent(gateway).map(|node| (node, endpoints.reports[gateway.name()].clone())));
         let elected = gateway.active(TUNNEL).next().map(|it| it.node_name.as_str());
+        let first = reports.len();
         reports.extend(found.into_iter().map(|(node, report)| match report {
             Some(report) => endpoints.check(report, elected),
             None => Report {
@@ -128,6 +129,10 @@ async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Re
                 ..Report::default()
             },
         }));
+        let notice = gateway.nodes().iter().find_map(NodeInfo::ipv6_notice);
+        for report in &mut reports[first..] {
+            report.warnings.extend(notice.clone());
+        }
     }
     match &args.node {
         _ if !reports.is_empty() => Ok(reports),
@@ -149,7 +154,9 @@ fn election_message(gateway: &Gateway) -> String {
     let message = condition.map_or("it has no status; check that `tombolo pools` runs", |it| {
         &it.message
     });
-    format!("  {}: {message}", gateway.name())
+    let notice = gateway.nodes().iter().find_map(NodeInfo::ipv6_notice);
+    let notice = notice.map(|notice| format!("; {notice}")).unwrap_or_default();
+    format!("  {}: {message}{notice}", gateway.name())
 }
 
 async fn report(client: &Client, node: &str) -> anyhow::Result<Option<Report>> {

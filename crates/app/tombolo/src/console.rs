@@ -28,7 +28,7 @@ async fn bind(address: Option<SocketAddr>) -> anyhow::Result<TcpListener> {
         return Ok(listener);
     }
     let address = address.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
-    let listener = TcpListener::bind(address).await;
+    let listener = kube_http::listen::bind(address).await;
     listener.with_context(|| format!("the console cannot listen on {address}"))
 }
 

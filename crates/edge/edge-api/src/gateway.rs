@@ -1,6 +1,7 @@
 //! Gateway in its two versions: a region whose nodes reach each other, and the nodes that connect it to other regions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
 
 use crd::{Column, Crd, Scope, Version};
 use crd_derive::View;
@@ -136,6 +137,31 @@ pub struct NodeInfo {
     /// The CIDRs that are routed to the node.
     #[serde(deserialize_with = "nullable")]
     pub subnets: Vec<String>,
+}
+
+/// How every message about an IPv6 or dual-stack region states the limit.
+pub const IPV4_ONLY: &str = "the pod network across regions is IPv4 only";
+
+impl NodeInfo {
+    /// Whether its address is IPv6, so that it takes no part in the pod network.
+    pub fn is_ipv6(&self) -> bool {
+        self.private_ip.parse::<Ipv6Addr>().is_ok()
+    }
+
+    /// Returns what the pod network leaves out for being IPv6, if anything.
+    pub fn ipv6_notice(&self) -> Option<String> {
+        let name = &self.node_name;
+        if self.is_ipv6() {
+            return Some(format!(
+                "{IPV4_ONLY}, and the first InternalIP of Node {name:?} is {}",
+                self.private_ip
+            ));
+        }
+        let subnet = self.subnets.iter().find(|subnet| subnet.contains(':'))?;
+        Some(format!(
+            "{IPV4_ONLY}, and does not route IPv6 subnets such as {subnet} of Node {name:?}"
+        ))
+    }
 }
 
 /// The values that the agent on a tunnel candidate has generated or detected.

@@ -3,6 +3,7 @@
 
 mod request;
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -217,13 +218,14 @@ fn check_node_server(
                 *ip,
             )
     };
-    let mut unknown = request.addresses.iter().filter(|ip| !is_known(ip));
-    // A Node without addresses may claim one unknown address. Its kubelet is behind the proxy, and cannot register
-    // until the proxy has this certificate. The address must not belong to a cloud node. It may belong to another edge
-    // node, because sites reuse private ranges.
-    if node_addresses.is_empty()
-        && let Some(ip) = unknown.next()
-    {
+    // A Node without addresses may claim one unknown address of each IP family. Its kubelet is behind the proxy, and
+    // cannot register until the proxy has this certificate. The address must not belong to a cloud node. It may belong
+    // to another edge node, because sites reuse private ranges.
+    let mut claimed_families = BTreeSet::new();
+    for ip in request.addresses.iter().filter(|ip| !is_known(ip)) {
+        if !node_addresses.is_empty() || !claimed_families.insert(ip.is_ipv4()) {
+            return Err(format!("{ip} is not in status.addresses of Node {name:?}"));
+        }
         let mut cloud_nodes = snapshot
             .nodes
             .iter()
@@ -232,9 +234,7 @@ fn check_node_server(
             return Err(format!("{ip} is the address of Node {:?}", meta::name(other)));
         }
     }
-    unknown.next().map_or(Ok(()), |ip| {
-        Err(format!("{ip} is not in status.addresses of Node {name:?}"))
-    })
+    Ok(())
 }
 
 /// Checks a request from Raven. Any DNS name or address is allowed unless it could impersonate the API server. A

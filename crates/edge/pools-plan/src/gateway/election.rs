@@ -354,8 +354,16 @@ fn valid_condition(
             problems.push(("OverlappingSubnets", message));
         }
     }
+    let unsupported = nodes
+        .iter()
+        .find(|node| node.is_ipv6())
+        .and_then(NodeInfo::ipv6_notice);
+    problems.extend(unsupported.map(|message| ("IPv6NotSupported", message)));
     let Some((reason, _)) = problems.first() else {
-        return Ok(("Valid", "subnets, addresses and keys are well formed".to_owned()));
+        return Ok(match nodes.iter().find_map(NodeInfo::ipv6_notice) {
+            Some(message) => ("IPv4Only", message),
+            None => ("Valid", "subnets, addresses and keys are well formed".to_owned()),
+        });
     };
     let shown = problems.iter().take(MAX_LISTED_PROBLEMS);
     let mut messages: Vec<String> = shown.map(|(_, message)| message.clone()).collect();

@@ -247,6 +247,19 @@ fn a_serving_certificate_has_only_the_names_of_its_node_and_of_the_proxy() {
             "IP=192.168.1.5 IP=192.168.1.6",
             "192.168.1.6 is not in status.addresses",
         ),
+        (NODE_REQUESTER, None, "IP=192.168.1.5 IP=2001:db8::5", "approved"),
+        (
+            NODE_REQUESTER,
+            None,
+            "IP=2001:db8::5 IP=2001:db8::6",
+            "2001:db8::6 is not in status.addresses",
+        ),
+        (
+            NODE_REQUESTER,
+            None,
+            "IP=2001:db8::5 IP=10.0.0.2",
+            "is the address of Node",
+        ),
         (
             NODE_REQUESTER,
             None,

@@ -280,6 +280,25 @@ fn malformed_fields_are_ignored_and_reported_in_a_condition() {
 }
 
 #[test]
+fn a_region_with_ipv6_is_told_that_the_network_is_ipv4_only() {
+    for (address, status, value) in [
+        ("192.168.1.3", "True IPv4Only", "fd00:3::/64"),
+        ("2001:db8::3", "False IPv6NotSupported", "2001:db8::3"),
+    ] {
+        let mut cluster = Cluster::with_ready_nodes(&[1]);
+        cluster.nodes[2]["spec"]["podCIDRs"] = json!(["10.244.3.0/24", "fd00:3::/64"]);
+        cluster.nodes[2]["status"]["addresses"] = json!([{"type": "InternalIP", "address": address}]);
+        let valid = condition(&cluster.reconcile(gateway("1t", "")).0, "Valid");
+        assert!(
+            [status, "is IPv4 only", value]
+                .iter()
+                .all(|it| valid.contains(it)),
+            "{valid}"
+        );
+    }
+}
+
+#[test]
 fn subnets_that_overlap_another_gateways_are_reported() {
     for (name, cidr, overlaps) in [
         ("other", "10.244.2.0/24", true),
