@@ -124,6 +124,19 @@ impl Host {
         if is_empty { self.remove(directory) } else { Ok(()) }
     }
 
+    /// Writes all that is cached for a directory's filesystem to disk.
+    pub(crate) fn sync_filesystem(&self, directory: &str) -> Result<(), Error> {
+        let path = PathBuf::from(self.path(directory));
+        let sync = |directory: File| {
+            #[cfg(target_os = "linux")]
+            rustix::fs::syncfs(&directory)?;
+            directory.sync_all()
+        };
+        File::open(&path)
+            .and_then(sync)
+            .map_err(Error::file("sync", &path))
+    }
+
     pub(crate) fn systemctl(&self, args: &[&str]) -> Result<(), Error> {
         run(&self.systemctl, args).map(drop)
     }

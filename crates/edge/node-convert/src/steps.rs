@@ -263,6 +263,12 @@ impl<'a> Converter<'a> {
         self.host
             .write(REDIRECT_KUBECONFIG, 0o600, kubeconfig.as_bytes())?;
         self.restart_kubelet(kubelet_flags).await?;
+        // kubeadm, the kubelet and systemctl do not sync their files, and an installer may unplug the machine next.
+        if self.args.root.is_none() {
+            for directory in ["/etc/kubernetes", "/etc/systemd/system", "/var/lib/kubelet"] {
+                host.sync_filesystem(directory)?;
+            }
+        }
         self.print_progress("The kubelet uses the edge proxy");
         Ok(())
     }
