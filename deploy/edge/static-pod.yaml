@@ -7,7 +7,7 @@ metadata:
   namespace: kube-system
 spec:
   hostNetwork: true
-  # For `edge check`, which looks for processes that bypass the proxy.
+  # With SYS_PTRACE, for `edge check`: it reads the kubelet's configuration, and looks for processes that bypass the proxy.
   hostPID: true
   priorityClassName: system-node-critical
   priority: 2000001000
@@ -30,7 +30,7 @@ spec:
       runAsUser: 0
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true
-      capabilities: {drop: [ALL], add: [NET_ADMIN]}
+      capabilities: {drop: [ALL], add: [NET_ADMIN, SYS_PTRACE]}
     livenessProbe:
       httpGet: {host: 127.0.0.1, port: 10267, path: /v1/healthz}
       initialDelaySeconds: 120

@@ -30,8 +30,8 @@ pub struct EdgeArgs {
     /// The name of the node's NodePool. The Node's label apps.openyurt.io/nodepool takes precedence.
     #[arg(long, value_name = "NAME", required = true)]
     nodepool_name: Option<String>,
-    /// The node's IP address, at which it serves its pool [default: the source address of connections to the API
-    /// server].
+    /// The only IP address at which the node serves its pool [default: all, with a certificate for the Node's
+    /// InternalIPs].
     #[arg(long, value_name = "IP")]
     node_ip: Option<String>,
     /// `edge` caches responses on disk and serves them offline; `cloud` is for nodes next to the control plane.
@@ -209,7 +209,7 @@ struct ListenerArgs {
     /// Serve pods at a fixed address on a dummy interface. Needs CAP_NET_ADMIN.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_dummy_if: bool,
-    /// The address of the dummy interface [default: 169.254.2.1, or fd00::2:1 if --bind-address is IPv6].
+    /// The address of the dummy interface [default: 169.254.2.1, and fd00::2:1 in an IPv6 cluster].
     #[arg(long, value_name = "IP")]
     dummy_if_ip: Option<String>,
     /// The name of the dummy interface. An existing interface is used, whatever its type.
@@ -314,7 +314,7 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
         multiplexer_port: listeners.multiplexer_port,
         dummy: listeners.enable_dummy_if.then(|| Dummy {
             name: listeners.dummy_if_name,
-            ip: dummy_ip.unwrap_or(Dummy::default_ip(listeners.bind_address)),
+            ips: dummy_ip.map_or_else(|| Dummy::default_ips(listeners.bind_address), |ip| vec![ip]),
         }),
         min_request_timeout: duration("--min-request-timeout", &args.min_request_timeout)?,
         gc_period: 60

@@ -13,6 +13,7 @@ use machinery::json::items;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::check::Trigger;
 use crate::node::Daemon;
 
 /// The number of probe intervals between checks.
@@ -36,7 +37,7 @@ impl Daemon {
             }
             let has_reconnected = !std::mem::replace(&mut was_online, self.cloud.is_online()) && was_online;
             if has_reconnected || Instant::now() >= next_check {
-                self.check_offline_readiness().await;
+                self.check_offline_readiness(Trigger::Timer).await;
                 next_check = Instant::now() + period * INTERVALS_PER_CHECK;
             }
             let Some(node) = node.filter(|_| self.cloud.is_online()) else {

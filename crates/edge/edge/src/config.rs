@@ -62,16 +62,19 @@ pub struct TokenBootstrap {
 pub struct Dummy {
     /// The interface name, at most 15 bytes.
     pub name: String,
-    pub ip: IpAddr,
+    /// Its first address, and optionally one of the other IP family, which is used only if the cluster needs it.
+    pub ips: Vec<IpAddr>,
 }
 
 impl Dummy {
-    /// The default address, in the family of `bind_address`.
-    pub fn default_ip(bind_address: IpAddr) -> IpAddr {
-        match bind_address {
-            IpAddr::V4(_) => Ipv4Addr::new(169, 254, 2, 1).into(),
-            IpAddr::V6(_) => Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 2, 1).into(),
-        }
+    /// The default addresses, the one in the family of `bind_address` first.
+    pub fn default_ips(bind_address: IpAddr) -> Vec<IpAddr> {
+        let mut ips: Vec<IpAddr> = vec![
+            Ipv4Addr::new(169, 254, 2, 1).into(),
+            Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 2, 1).into(),
+        ];
+        ips.sort_by_key(|ip| ip.is_ipv4() != bind_address.is_ipv4());
+        ips
     }
 }
 
@@ -106,7 +109,7 @@ impl Default for Probing {
 pub struct Config {
     pub node_name: String,
     pub pool_name: String,
-    /// The node's address; by default the source address of the route to the API server.
+    /// The only address at which the node serves its pool; by default it serves at all.
     pub node_ip: Option<IpAddr>,
     /// The namespace of `yurt-hub-cfg` and of the pool leaders' ConfigMap.
     pub namespace: String,
@@ -185,7 +188,7 @@ impl Config {
             multiplexer_port: 10_269,
             dummy: Some(Dummy {
                 name: "hub-dummy0".to_owned(),
-                ip: Dummy::default_ip(loopback),
+                ips: Dummy::default_ips(loopback),
             }),
             min_request_timeout: Duration::from_mins(30),
             gc_period: Duration::from_mins(120),
@@ -197,10 +200,10 @@ impl Config {
         }
     }
 
-    /// Where pods reach the proxy over TLS.
-    pub fn advertised_address(&self) -> SocketAddr {
-        let dummy = self.dummy.as_ref().map(|dummy| dummy.ip);
-        (dummy.unwrap_or(self.proxy_address.ip()), self.secure_port).into()
+    /// The addresses at which pods can reach the proxy.
+    pub fn pod_facing_ips(&self) -> Vec<IpAddr> {
+        let dummy = self.dummy.as_ref().map(|dummy| dummy.ips.clone());
+        dummy.unwrap_or_else(|| vec![self.proxy_address.ip()])
     }
 
     /// The tenant's namespace, if the node belongs to one.
@@ -306,7 +309,7 @@ impl Dummy {
             ));
         }
         // The address 169.254.1.1 is excluded because Calico uses it as its gateway.
-        if let IpAddr::V4(ip) = self.ip
+        if let [IpAddr::V4(ip), ..] = self.ips[..]
             && (!ip.is_link_local() || matches!(ip.octets(), [_, _, 31, _] | [_, _, 1, 1]))
         {
             problems.push(format!(

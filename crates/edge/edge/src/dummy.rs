@@ -8,8 +8,6 @@ use std::os::fd::OwnedFd;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netdevice};
 
-use crate::config::Dummy;
-
 const RTM_NEWLINK: u16 = 16;
 const RTM_DELLINK: u16 = 17;
 const RTM_NEWADDR: u16 = 20;
@@ -20,31 +18,32 @@ const IFLA_IFNAME: u16 = 3;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_INFO_KIND: u16 = 1;
 const IFA_LOCAL: u16 = 2;
+const IFA_CACHEINFO: u16 = 6;
 const IFA_F_NODAD: u8 = 2;
 const IFF_UP: u32 = 1;
 
-/// An interface with the proxy's address. Dropping it removes the interface, if this process created it.
+/// An interface with the proxy's addresses. Dropping it removes the interface, if this process created it.
 #[derive(Debug)]
 pub(crate) struct Interface {
-    dummy: Dummy,
+    name: String,
     socket: OwnedFd,
     created: bool,
 }
 
 impl Interface {
-    /// Uses the existing interface with the configured name, whatever its type, or creates it.
-    pub(crate) fn open(dummy: &Dummy) -> io::Result<Self> {
+    /// Uses the existing interface with this name, whatever its type, or creates it.
+    pub(crate) fn open(name: &str, ip: IpAddr) -> io::Result<Self> {
         let mut interface = Self {
-            dummy: dummy.clone(),
+            name: name.to_owned(),
             socket: rustix::net::socket(AddressFamily::NETLINK, SocketType::RAW, None)?,
             created: false,
         };
-        interface.ensure()?;
+        interface.ensure(ip)?;
         Ok(interface)
     }
 
-    /// Recreates the interface or its address if it was removed.
-    pub(crate) fn ensure(&mut self) -> io::Result<()> {
+    /// Adds an address, and recreates the interface if it was removed.
+    pub(crate) fn ensure(&mut self, ip: IpAddr) -> io::Result<()> {
         if self.index().is_err() {
             // A bridge without ports also works if the kernel lacks the dummy driver.
             match self.create("dummy") {
@@ -56,21 +55,26 @@ impl Interface {
         let index = self.index()?;
         self.send_request(RTM_NEWLINK, 0, &link_message(index, IFF_UP))?;
         // 2 is `AF_INET`, and 10 is `AF_INET6`.
-        let (family, prefix, octets) = match self.dummy.ip {
+        let (family, prefix, octets) = match ip {
             IpAddr::V4(ip) => (2, 32, ip.octets().to_vec()),
             IpAddr::V6(ip) => (10, 128, ip.octets().to_vec()),
         };
         let header = [[family, prefix, IFA_F_NODAD, 0], index.to_ne_bytes()].concat();
-        let address = [header, attribute(IFA_LOCAL, &octets)].concat();
+        let mut address = [header, attribute(IFA_LOCAL, &octets)].concat();
+        if ip.is_ipv6() {
+            // With a preferred lifetime of 0, the kernel does not pick the address as the source of other connections.
+            let lifetimes = [0, u32::MAX, 0, 0].map(u32::to_ne_bytes).concat();
+            address.extend(attribute(IFA_CACHEINFO, &lifetimes));
+        }
         Ok(self.send_request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, &address)?)
     }
 
     fn index(&self) -> Result<u32, Errno> {
-        netdevice::name_to_index(&self.socket, &self.dummy.name)
+        netdevice::name_to_index(&self.socket, &self.name)
     }
 
     fn create(&self, kind: &str) -> Result<(), Errno> {
-        let name = attribute(IFLA_IFNAME, format!("{}\0", self.dummy.name).as_bytes());
+        let name = attribute(IFLA_IFNAME, format!("{}\0", self.name).as_bytes());
         let info = attribute(IFLA_LINKINFO, &attribute(IFLA_INFO_KIND, kind.as_bytes()));
         self.send_request(
             RTM_NEWLINK,
@@ -106,7 +110,7 @@ impl Drop for Interface {
         if self.created
             && let Err(error) = self.index().and_then(remove)
         {
-            tracing::warn!(%error, name = self.dummy.name, "cannot remove the dummy interface");
+            tracing::warn!(%error, name = self.name, "cannot remove the dummy interface");
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! [`run`] starts it. [`cloud`] connects to the API servers, and [`proxy`] serves requests.
 
+mod addresses;
 mod admin;
 mod autonomy;
 mod certs;
@@ -16,7 +17,6 @@ pub mod listen;
 mod metrics;
 mod node;
 pub mod proxy;
-mod sockets;
 pub mod status;
 
 pub use certs::csr;

@@ -2,14 +2,15 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clock::Env;
 use edge_api::autonomy::Autonomy;
-use futures::future::BoxFuture;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, OptionFuture};
 use http::{Request, Response, header};
 use http_body_util::Full;
 use k8s_client::Client;
@@ -21,6 +22,7 @@ use runtime::{CancellationToken, Supervisor};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::addresses::PodInterface;
 use crate::admin::{AdminHandler, BootstrapHandler};
 use crate::certs::{CredentialManager, ServingCertManager};
 use crate::check::CheckResults;
@@ -33,7 +35,7 @@ use crate::proxy::Proxy;
 
 /// The time allowed for flushing the mirror at shutdown.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
-/// The interval between attempts to find or bind the node's address.
+/// The interval between attempts to bind an address.
 const ADDRESS_RETRY_PERIOD: Duration = Duration::from_secs(2);
 
 /// Why the proxy did not start, or stopped.
@@ -69,6 +71,10 @@ pub(crate) struct Daemon {
     /// The autonomy setting last read from the Node.
     pub(crate) autonomy: watch::Sender<Autonomy>,
     pub(crate) check_results: CheckResults,
+    /// The addresses at which the proxy listens for pods.
+    pub(crate) pod_facing_ips: watch::Sender<Vec<IpAddr>>,
+    /// Why the pool listener is not bound, if it is not.
+    pub(crate) pool_listener_error: watch::Sender<Option<String>>,
     pub(crate) env: Env,
 }
 
@@ -95,20 +101,9 @@ async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<
         }
     };
     let kubelet_listener = bind("--bind-proxy-address, --proxy-port", config.proxy_address).await?;
-    let mut pod_listener = None;
-    if let Some(dummy) = &config.dummy {
-        maintain_interface(dummy, tasks).map_err(|error| Error::Interface(dummy.name.clone(), error))?;
-        if !config.proxy_address.ip().is_unspecified() && config.proxy_address.ip() != dummy.ip {
-            pod_listener = Some(
-                bind(
-                    "--dummy-if-ip, --proxy-port",
-                    (dummy.ip, config.proxy_address.port()).into(),
-                )
-                .await?,
-            );
-        }
-    }
-    let tls_listener = bind("--proxy-secure-port", config.advertised_address()).await?;
+    let first_ip = config.pod_facing_ips()[0];
+    let interface = PodInterface::open(&config)?;
+    let pod_listeners = PodListeners::bind(&config, first_ip).await?;
 
     let (probed, path, probing) = (cloud.clone(), lease_path(&config.node_name), config.probing);
     spawn(tasks, "probes", async move { probed.probe(&path, probing).await });
@@ -128,31 +123,27 @@ async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<
         metrics: Metrics::default(),
         autonomy: watch::Sender::new(Autonomy::Off),
         check_results: CheckResults::default(),
+        pod_facing_ips: watch::Sender::new(vec![first_ip]),
+        pool_listener_error: watch::Sender::new(None),
         config,
         cloud,
         credentials,
         env,
     });
 
-    let plain_handler = daemon.handler(Listener::Plain);
     spawn(
         tasks,
         "proxy",
         serve_plain(
             kubelet_listener,
-            Arc::clone(&plain_handler),
+            daemon.handler(Listener::Plain),
             Limits::default().with_reserved_descriptors(),
         ),
     );
-    if let Some(pod_listener) = pod_listener {
-        spawn(
-            tasks,
-            "proxy for pods",
-            serve_plain(pod_listener, plain_handler, shared_limits()),
-        );
-    }
-    let serving = Arc::clone(&daemon).serve_tls(tls_listener, Listener::Secure, tasks.shutdown().clone());
-    tasks.spawn("proxy with TLS", serving);
+    tasks.spawn(
+        "proxy for pods",
+        Arc::clone(&daemon).serve_pods(pod_listeners, interface, tasks.shutdown().clone()),
+    );
     tasks.spawn(
         "proxy for the pool",
         Arc::clone(&daemon).serve_pool(tasks.shutdown().clone()),
@@ -185,23 +176,35 @@ async fn bind(flags: &'static str, address: SocketAddr) -> Result<TcpListener, E
     bound.map_err(|error| Error::Listen(flags, address, error))
 }
 
-#[cfg(target_os = "linux")]
-fn maintain_interface(dummy: &crate::config::Dummy, tasks: &mut Supervisor) -> io::Result<()> {
-    let mut interface = crate::dummy::Interface::open(dummy)?;
-    spawn(tasks, "dummy interface", async move {
-        loop {
-            tokio::time::sleep(Duration::from_mins(1)).await;
-            if let Err(error) = interface.ensure() {
-                tracing::warn!(%error, "cannot restore the dummy interface");
-            }
-        }
-    });
-    Ok(())
+/// The listeners on one of the addresses at which pods reach the proxy.
+struct PodListeners {
+    /// `None` if the kubelet's listener covers the address.
+    plain: Option<TcpListener>,
+    tls: TcpListener,
 }
 
-#[cfg(not(target_os = "linux"))]
-fn maintain_interface(_: &crate::config::Dummy, _: &mut Supervisor) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
+impl PodListeners {
+    async fn bind(config: &Config, ip: IpAddr) -> Result<Self, Error> {
+        let (kubelet_ip, port) = (config.proxy_address.ip(), config.proxy_address.port());
+        let plain = match kubelet_ip.is_unspecified() || kubelet_ip == ip {
+            true => None,
+            false => Some(bind("--dummy-if-ip, --proxy-port", (ip, port).into()).await?),
+        };
+        let tls = bind("--proxy-secure-port", (ip, config.secure_port).into()).await?;
+        Ok(Self { plain, tls })
+    }
+}
+
+/// Calls `attempt` until it succeeds.
+async fn retry<T, F: Future<Output = Result<T, Error>>>(mut attempt: impl FnMut() -> F) -> T {
+    let throttled_log = ThrottledLog::default();
+    loop {
+        match attempt().await {
+            Ok(bound) => return bound,
+            Err(error) => throttled_log.warn("cannot bind a listener", &runtime::Chain(&error)),
+        }
+        tokio::time::sleep(ADDRESS_RETRY_PERIOD).await;
+    }
 }
 
 impl Daemon {
@@ -227,11 +230,7 @@ impl Daemon {
             config, cloud, env, ..
         } = &*self;
         let autonomy = self.autonomy.subscribe();
-        let serving = async {
-            self.serving_cert
-                .run(self.wait_for_address().await, cloud, &autonomy, env)
-                .await
-        };
+        let serving = self.serving_cert.run(&self.proxy, cloud, &autonomy, env);
         let conditions = async {
             if config.mode == Mode::Edge {
                 self.report_conditions().await;
@@ -274,80 +273,63 @@ impl Daemon {
         Ok(())
     }
 
-    /// Serves the pool listener once the node has an address. Startup does not wait for this, because after an offline
-    /// boot the address may come late, and the kubelet must be served meanwhile.
-    async fn serve_pool(self: Arc<Self>, shutdown: CancellationToken) -> Result<(), BoxError> {
-        let binding = async {
-            let (address, throttled_log) = (self.wait_for_address().await, ThrottledLog::default());
-            loop {
-                match bind(
-                    "--node-ip, --multiplexer-port",
-                    (address, self.config.multiplexer_port).into(),
-                )
-                .await
-                {
-                    Ok(socket) => return socket,
-                    Err(error) => {
-                        throttled_log.warn("cannot bind the pool listener", &runtime::Chain(&error))
-                    }
-                }
-                tokio::time::sleep(ADDRESS_RETRY_PERIOD).await;
+    /// Serves pods at the first address, and at that of the other IP family once the cluster turns out to need it.
+    async fn serve_pods(
+        self: Arc<Self>,
+        first: PodListeners,
+        interface: PodInterface,
+        shutdown: CancellationToken,
+    ) -> Result<(), BoxError> {
+        let serve = async |listeners: PodListeners| {
+            let handler = self.handler(Listener::Plain);
+            let plain = listeners
+                .plain
+                .map(|socket| shutdown.run_until_cancelled(serve_plain(socket, handler, shared_limits())));
+            let tls = Arc::clone(&self).serve_tls(listeners.tls, Listener::Secure, shutdown.clone());
+            tokio::try_join!(tls, OptionFuture::from(plain).map(Ok)).map(drop)
+        };
+        let bind_second = async {
+            let ip = self.wait_for_second_pod_facing_ip().await;
+            let listeners = retry(|| async {
+                interface.ensure(ip)?;
+                PodListeners::bind(&self.config, ip).await
+            })
+            .await;
+            self.pod_facing_ips.send_modify(|ips| ips.push(ip));
+            listeners
+        };
+        let second = async {
+            match shutdown.run_until_cancelled(bind_second).await {
+                Some(listeners) => serve(listeners).await,
+                None => Ok(()),
             }
         };
+        let upkeep = shutdown.run_until_cancelled(interface.maintain(&self.pod_facing_ips));
+        tokio::try_join!(serve(first), second, upkeep.map(Ok)).map(drop)
+    }
+
+    /// Serves the pool at `--node-ip`, or else at every address that the node has or gets. Startup does not wait for
+    /// this, because after an offline boot `--node-ip` may come late, and the kubelet must be served meanwhile.
+    async fn serve_pool(self: Arc<Self>, shutdown: CancellationToken) -> Result<(), BoxError> {
+        let ip = self.config.node_ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let binding = retry(|| async {
+            let bound = bind(
+                "--node-ip, --multiplexer-port",
+                (ip, self.config.multiplexer_port).into(),
+            )
+            .await;
+            let error = bound
+                .as_ref()
+                .err()
+                .map(|error| runtime::Chain(error).to_string());
+            self.pool_listener_error.send_replace(error);
+            bound
+        });
         match shutdown.run_until_cancelled(binding).await {
             Some(socket) => self.serve_tls(socket, Listener::Pool, shutdown).await,
             None => Ok(()),
         }
     }
-
-    /// Waits for the node's address: `--node-ip`, or else the source address of the route to an API server. Offline,
-    /// without a route or DNS, it uses the address in the pool's member list.
-    async fn wait_for_address(&self) -> IpAddr {
-        if let Some(address) = self.config.node_ip {
-            return address;
-        }
-        let from_route = async {
-            loop {
-                for server in self.cloud.servers() {
-                    if let Some(address) = source_address(&server.url).await {
-                        return address;
-                    }
-                }
-                tokio::time::sleep(ADDRESS_RETRY_PERIOD).await;
-            }
-        };
-        let from_member_list = async {
-            loop {
-                tokio::time::sleep(ADDRESS_RETRY_PERIOD).await;
-                if let Some(address) = self.proxy.member_address().filter(|_| !self.cloud.is_online()) {
-                    return address;
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            address = from_route => address,
-            address = from_member_list => address,
-        }
-    }
-}
-
-/// Looks up the source address in the routing table; nothing is sent to the server.
-async fn source_address(url: &str) -> Option<IpAddr> {
-    let url: http::Uri = url.parse().ok()?;
-    let host = url.host()?.trim_matches(['[', ']']);
-    let mut targets = tokio::net::lookup_host((host, url.port_u16().unwrap_or(443)))
-        .await
-        .ok()?;
-    targets.find_map(|target| {
-        let any = match target {
-            SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-            SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-        };
-        let socket = UdpSocket::bind((any, 0)).ok()?;
-        socket.connect(target).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    })
 }
 
 /// Counts the requests of one listener, and hands them to the heartbeat or to the data path.

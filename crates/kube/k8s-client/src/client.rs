@@ -181,6 +181,19 @@ impl Client {
         Self::from_https(Https::new(config, proxy)?)
     }
 
+    /// Like [`Client::from_config`], but never uses a proxy.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid configuration.
+    pub fn direct(config: kube::Config) -> Result<Self, Error> {
+        Self::from_https(Https::new(config, None)?)
+    }
+
+    /// Whether [`Client::from_config`] would connect through a proxy.
+    pub fn is_proxied(config: &kube::Config) -> bool {
+        matches!(Proxy::from_config(config), Ok(Some(_)))
+    }
+
     pub(crate) fn from_https(https: Https) -> Result<Self, Error> {
         Ok(Self {
             server: https.server(),

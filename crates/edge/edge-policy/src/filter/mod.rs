@@ -83,9 +83,24 @@ pub struct Node {
     pub name: String,
     /// The node's NodePool; empty for none.
     pub pool: String,
-    /// The address at which pods reach the proxy.
-    pub proxy_ip: IpAddr,
+    /// The Node's InternalIPs.
+    pub ips: Vec<IpAddr>,
+    /// The addresses at which pods can reach the proxy: one or two, and at most one of each IP family.
+    pub proxy_ips: Vec<IpAddr>,
     pub proxy_port: u16,
+}
+
+impl Node {
+    /// The proxy's address in the IP family of one of `peers`, or else its first.
+    pub fn proxy_ip(&self, peers: &[IpAddr]) -> IpAddr {
+        let has_peer = |ip: &&IpAddr| peers.iter().any(|peer| peer.is_ipv4() == ip.is_ipv4());
+        *self.proxy_ips.iter().find(has_peer).unwrap_or(&self.proxy_ips[0])
+    }
+}
+
+/// The ClusterIP of a Service.
+pub fn cluster_ip(service: &Value) -> Option<IpAddr> {
+    service["spec"]["clusterIP"].as_str()?.parse().ok()
 }
 
 /// The result of filtering an object.

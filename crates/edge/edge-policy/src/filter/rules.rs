@@ -3,7 +3,7 @@
 use memchr::memmem;
 use serde_json::{Value, json};
 
-use super::{Filter, Node, Topology, reported};
+use super::{Filter, Node, Topology, cluster_ip, reported};
 
 // Objects by namespace and name.
 const KUBERNETES_SERVICE: (&str, &str) = ("default", "kubernetes");
@@ -80,20 +80,22 @@ fn set_https_port(object: &mut Value, ports: &str, number: u16) {
 }
 
 fn redirect_service(node: &Node, service: &mut Value) -> bool {
+    let ip = node.proxy_ip(cluster_ip(service).as_slice());
     let Some(spec) = service.get_mut("spec").filter(|spec| spec.is_object()) else {
         return false;
     };
-    spec["clusterIP"] = json!(node.proxy_ip);
-    spec["clusterIPs"] = json!([node.proxy_ip]);
+    spec["clusterIP"] = json!(ip);
+    spec["clusterIPs"] = json!([ip]);
     set_https_port(spec, "/ports", node.proxy_port);
     true
 }
 
 fn redirect_slice(node: &Node, slice: &mut Value) -> bool {
-    if slice["addressType"] != if node.proxy_ip.is_ipv4() { "IPv4" } else { "IPv6" } {
+    let mut ips = node.proxy_ips.iter();
+    let Some(ip) = ips.find(|ip| slice["addressType"] == if ip.is_ipv4() { "IPv4" } else { "IPv6" }) else {
         return false;
-    }
-    slice["endpoints"] = json!([{"addresses": [node.proxy_ip], "conditions": {"ready": true}}]);
+    };
+    slice["endpoints"] = json!([{"addresses": [ip], "conditions": {"ready": true}}]);
     set_https_port(slice, "/ports", node.proxy_port);
     true
 }
@@ -108,7 +110,7 @@ fn redirect_environment(node: &Node, pod: &mut Value) -> bool {
         for variable in elements(pod, containers).flat_map(|container| elements(container, "/env")) {
             // The kubelet prefers `value` to `valueFrom`.
             variable["value"] = match variable["name"].as_str() {
-                Some("KUBERNETES_SERVICE_HOST") => node.proxy_ip.to_string().into(),
+                Some("KUBERNETES_SERVICE_HOST") => node.proxy_ip(&node.ips).to_string().into(),
                 Some("KUBERNETES_SERVICE_PORT") => node.proxy_port.to_string().into(),
                 _ => continue,
             };

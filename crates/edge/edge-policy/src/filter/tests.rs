@@ -10,7 +10,8 @@ fn node(pool: &str) -> Node {
     Node {
         name: "node1".into(),
         pool: pool.into(),
-        proxy_ip: [169, 254, 2, 1].into(),
+        ips: Vec::new(),
+        proxy_ips: vec![[169, 254, 2, 1].into()],
         proxy_port: 10268,
     }
 }
@@ -268,7 +269,7 @@ fn the_kubernetes_slice_is_redirected_only_for_the_proxys_ip_family() {
     };
     for (ip, family, other) in [("169.254.2.1", "IPv4", "IPv6"), ("fd00::2:1", "IPv6", "IPv4")] {
         let node = Node {
-            proxy_ip: ip.parse().unwrap(),
+            proxy_ips: vec![ip.parse().unwrap()],
             ..node("foo")
         };
         let filtered =
@@ -280,6 +281,35 @@ fn the_kubernetes_slice_is_redirected_only_for_the_proxys_ip_family() {
         for unchanged in [slice("kubernetes", other), slice("foo", family)] {
             assert_eq!(filtered(&unchanged), unchanged);
         }
+    }
+}
+
+#[test]
+fn pods_get_the_proxys_address_in_their_own_ip_family() {
+    let parse = |ips: &[&str]| Vec::from_iter(ips.iter().map(|ip| ip.parse().unwrap()));
+    let (v4, v6) = ("169.254.2.1", "fd00::2:1");
+    // The Service's ClusterIP, the Node's addresses, and the proxy's address in the Service and in a pod's `env`.
+    for (cluster_ip, ips, in_service, in_env) in [
+        ("10.96.0.1", &["10.0.0.5"][..], v4, v4),
+        ("fd96::1", &["fd09::5"], v6, v6),
+        ("fd96::1", &["fd09::5", "10.0.0.5"], v6, v4),
+        ("10.96.0.1", &[], v4, v4),
+    ] {
+        let node = Node {
+            ips: parse(ips),
+            proxy_ips: parse(&[v4, v6]),
+            ..node("foo")
+        };
+        let filtered =
+            |filter, object: &Value| filtered_object(&[filter], &node, &Topology::default(), object);
+        let metadata = json!({"namespace": "default", "name": "kubernetes"});
+        let service = json!({"metadata": metadata, "spec": {"clusterIP": cluster_ip}});
+        assert_eq!(filtered(MasterService, &service)["spec"]["clusterIP"], in_service);
+        let pod = json!({"metadata": metadata, "spec": {"containers": [{"env": [{"name": "KUBERNETES_SERVICE_HOST"}]}]}});
+        assert_eq!(
+            filtered(ServiceEnvUpdater, &pod)["spec"]["containers"][0]["env"][0]["value"],
+            in_env
+        );
     }
 }
 

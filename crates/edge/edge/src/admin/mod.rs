@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use self::upgrade::internal_error;
 use crate::certs::{RECOVERY_HINT, client_cert_validity};
+use crate::check::Trigger;
 use crate::config::is_bootstrap_token;
 use crate::listen::OverLoopback;
 use crate::node::Daemon;
@@ -88,7 +89,7 @@ impl AdminHandler {
             ("GET", ["v1", "check"]) => {
                 return Ok(respond::json(
                     StatusCode::OK,
-                    &json!(self.daemon.check_offline_readiness().await),
+                    &json!(self.daemon.check_offline_readiness(Trigger::Request).await),
                 ));
             }
             ("GET", ["pods"]) => {

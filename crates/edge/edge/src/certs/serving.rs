@@ -7,6 +7,7 @@ use std::sync::Arc;
 use clock::Env;
 use edge_api::autonomy::Autonomy;
 use edge_policy::check::UNTRUSTED_CERTIFICATE_MESSAGE;
+use edge_policy::filter::cluster_ip;
 use edge_policy::validity::Validity;
 use jiff::Timestamp;
 use k8s_client::BoxError;
@@ -17,8 +18,10 @@ use tokio::sync::watch;
 use super::csr::CsrSpec;
 use super::retry_backoff;
 use super::store::{Certificate, Store};
+use crate::addresses::{Addresses, POLL_PERIOD};
 use crate::cloud::Cloud;
 use crate::config::Config;
+use crate::proxy::Proxy;
 
 const API_SERVER_NAMES: [&str; 4] = [
     "kubernetes",
@@ -30,6 +33,8 @@ const API_SERVER_NAMES: [&str; 4] = [
 #[derive(Debug)]
 struct State {
     served: Option<(Arc<ServingCertificate>, Validity)>,
+    /// The IP addresses of the served certificate.
+    addresses: Vec<IpAddr>,
     /// A message that says what the renewal is waiting for.
     renewal_status: String,
     /// Whether the served certificate is not signed by any cluster CA, and no replacement has been issued.
@@ -61,6 +66,10 @@ impl ServingCertManager {
         Self {
             state: watch::Sender::new(State {
                 served,
+                addresses: stored
+                    .as_ref()
+                    .map(|stored| stored.addresses.clone())
+                    .unwrap_or_default(),
                 renewal_status,
                 is_untrusted: false,
             }),
@@ -72,6 +81,10 @@ impl ServingCertManager {
 
     pub(crate) fn validity(&self) -> Option<Validity> {
         self.state.borrow().served.as_ref().map(|(_, validity)| *validity)
+    }
+
+    pub(crate) fn has_address(&self, ip: IpAddr) -> bool {
+        self.state.borrow().addresses.contains(&ip)
     }
 
     pub(crate) fn is_untrusted(&self) -> bool {
@@ -129,23 +142,12 @@ impl ServingCertManager {
     /// Requests and rotates the certificate. Never returns.
     pub(crate) async fn run(
         &self,
-        node_ip: IpAddr,
+        proxy: &Proxy,
         cloud: &Cloud,
         autonomy: &watch::Receiver<Autonomy>,
         env: &Env,
     ) {
-        let config = &self.config;
-        let mut addresses = vec![
-            config.advertised_address().ip(),
-            config.admin_address.ip(),
-            config.proxy_address.ip(),
-            node_ip,
-        ];
-        addresses.retain(|address| !address.is_unspecified());
-        let mut current = self
-            .stored
-            .clone()
-            .filter(|stored| stored.has_addresses(&addresses));
+        let mut current = self.stored.clone();
         let (mut backoff, mut ca_at_issuance) = (retry_backoff(), None);
         loop {
             if let Some(current) = &current {
@@ -153,10 +155,20 @@ impl ServingCertManager {
                     biased;
                     () = self.wait_for_ca_change(current, ca_at_issuance.as_deref(), || cloud.ca_pem()) => {}
                     () = current.wait_until_rotation_due(autonomy, env) => {}
+                    () = self.wait_for_addresses(proxy, |wanted| !current.has_addresses(wanted)) => {}
                 }
             }
             cloud.wait_until_online().await;
-            let pause = match self.request_certificate(addresses.clone(), cloud, env).await {
+            let addresses = Addresses::read(proxy).await;
+            let requested = addresses.for_certificate(&self.config);
+            // A request for an address that the Node has lost would never be approved.
+            let is_outdated = |wanted: &[IpAddr]| requested.iter().any(|ip| !wanted.contains(ip));
+            let issued = tokio::select! {
+                biased;
+                issued = self.request_certificate(addresses, cloud, env) => issued,
+                () = self.wait_for_addresses(proxy, is_outdated) => continue,
+            };
+            let pause = match issued {
                 Ok(certificate) => {
                     tracing::info!(expires = %certificate.validity.not_after, "got a serving certificate");
                     self.store.save(&certificate, env.now());
@@ -175,33 +187,37 @@ impl ServingCertManager {
         }
     }
 
+    /// Waits until the addresses that the certificate must have satisfy a condition.
+    async fn wait_for_addresses(&self, proxy: &Proxy, condition: impl Fn(&[IpAddr]) -> bool) {
+        while !condition(&Addresses::read(proxy).await.for_certificate(&self.config)) {
+            tokio::time::sleep(POLL_PERIOD).await;
+        }
+    }
+
     async fn request_certificate(
         &self,
-        mut addresses: Vec<IpAddr>,
+        mut addresses: Addresses,
         cloud: &Cloud,
         env: &Env,
     ) -> Result<Certificate, BoxError> {
         let client = cloud.client();
-        match client
+        // The mirror has the Service only once the kubelet has read it.
+        addresses.service = match client
             .get_path("/api/v1/namespaces/default/services/kubernetes")
             .await
         {
-            Ok(service) => addresses.extend(
-                service["spec"]["clusterIP"]
-                    .as_str()
-                    .and_then(|ip| ip.parse::<IpAddr>().ok()),
-            ),
-            Err(error) if error.is_not_found() => {}
+            Ok(service) => cluster_ip(&service),
+            Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error.into()),
-        }
-        addresses.sort_unstable();
-        addresses.dedup();
+        };
+        let mut ips = addresses.for_certificate(&self.config);
+        ips.extend(addresses.service);
         let csr_spec = CsrSpec {
             node: self.config.node_name.clone(),
             signer: "kubernetes.io/kubelet-serving",
             organizations: vec!["system:nodes".to_owned()],
             names: API_SERVER_NAMES.map(str::to_owned).into(),
-            addresses,
+            addresses: ips,
         };
         let pending = csr_spec.submit(&client).await?;
         self.set_renewal_status(format!(
@@ -216,6 +232,7 @@ impl ServingCertManager {
         };
         self.state.send_replace(State {
             served: Some((served, certificate.validity)),
+            addresses: certificate.addresses.clone(),
             renewal_status: WAITING_FOR_CLOUD.to_owned(),
             is_untrusted: false,
         });

@@ -32,7 +32,7 @@ pub(super) struct Certificate {
     pub(super) pem: Secret,
     pub(super) validity: Validity,
     common_name: String,
-    addresses: Vec<IpAddr>,
+    pub(super) addresses: Vec<IpAddr>,
     /// When this process received the certificate from the signer.
     received_at: Option<Instant>,
 }

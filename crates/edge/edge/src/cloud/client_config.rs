@@ -22,6 +22,8 @@ pub(crate) struct ClientConfig {
     pub(crate) user: Value,
     tls_server_name: Option<String>,
     proxy_url: Option<String>,
+    /// Whether to ignore `HTTPS_PROXY`, which leads to the cloud and not to the site's other nodes.
+    is_direct: bool,
 }
 
 impl fmt::Debug for ClientConfig {
@@ -72,12 +74,28 @@ impl ClientConfig {
             user,
             tls_server_name: text("tls-server-name"),
             proxy_url: text("proxy-url"),
+            is_direct: false,
         };
         Ok((client_config, text("server").unwrap_or_default()))
     }
 
     /// A client of an API server with the node's credential.
     pub(crate) fn client(&self, server: &str) -> Result<Client, BoxError> {
+        let connect = if self.is_direct {
+            Client::direct
+        } else {
+            Client::from_config
+        };
+        Ok(connect(self.kube_config(server)?)?)
+    }
+
+    /// Whether a server is reached through a web proxy.
+    pub(crate) fn is_proxied(&self, server: &str) -> bool {
+        self.kube_config(server)
+            .is_ok_and(|config| Client::is_proxied(&config))
+    }
+
+    fn kube_config(&self, server: &str) -> Result<kube::Config, BoxError> {
         let mut config = kube::Config::new(server.parse()?);
         let cas =
             CertificateDer::pem_slice_iter(self.ca_pem.as_bytes()).map(|der| der.map(|der| der.to_vec()));
@@ -94,7 +112,7 @@ impl ClientConfig {
         config.tls_server_name.clone_from(&self.tls_server_name);
         config.proxy_url = self.proxy_url.as_deref().map(str::parse).transpose()?;
         config.disable_compression = true;
-        Ok(Client::from_config(config)?)
+        Ok(config)
     }
 
     /// Returns a copy with the credential of `other`.
@@ -129,6 +147,7 @@ impl ClientConfig {
         Self {
             ca_pem: self.ca_pem.clone(),
             user: Value::from_iter(fields.into_iter().filter(|(_, value)| !value.is_null())),
+            is_direct: true,
             ..Self::default()
         }
     }

@@ -224,5 +224,5 @@ fn tokens_are_never_sent_to_peers() {
         serde_json::json!({})
     );
     let certificate_config = ClientConfig::with_certificate("ca", "pem");
-    assert_eq!(certificate_config.for_peer(), certificate_config);
+    assert_eq!(certificate_config.for_peer().user, certificate_config.user);
 }

@@ -2,6 +2,7 @@
 //! tenant's token. Each comes from an ordinary stream under the node's identity, so it is known offline too.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use edge_policy::leaders::{self, Leadership};
 use edge_policy::scope::Scope;
 use http::HeaderValue;
 use kube_http::{BoxError, RequestInfo};
+use machinery::json::items;
 use machinery::selector::{FieldSelector, LabelSelector};
 use mirror::{Mirror, NODE_PRINCIPAL, Object};
 use serde_json::Value;
@@ -87,8 +89,9 @@ impl Inputs {
             node: watch::Sender::new(filter::Node {
                 name: config.node_name.clone(),
                 pool: stored(&pool_label_key(config)).unwrap_or_else(|| config.pool_name.clone()),
-                proxy_ip: config.advertised_address().ip(),
-                proxy_port: config.advertised_address().port(),
+                ips: Vec::new(),
+                proxy_ips: config.pod_facing_ips(),
+                proxy_port: config.secure_port,
             }),
             leadership: watch::Sender::new(default_leadership(config)),
             topology: watch::Sender::new(Arc::new(topology)),
@@ -162,6 +165,12 @@ impl Proxy {
         self.inputs.node.borrow().pool.clone()
     }
 
+    /// The node as filters see it, once the Node has been read or found unreadable.
+    pub(crate) async fn node(&self) -> filter::Node {
+        self.inputs.node_read.cancelled().await;
+        self.inputs.node.borrow().clone()
+    }
+
     async fn watch_node(self: &Arc<Self>) {
         let stream = self.input_stream(
             ["", "v1", "nodes"],
@@ -181,6 +190,11 @@ impl Proxy {
                 self.inputs
                     .node
                     .send_modify(|node| pool.clone_into(&mut node.pool));
+            }
+            let ips = node.as_ref().map(internal_ips).unwrap_or_default();
+            if self.inputs.node.borrow().ips != ips {
+                tracing::info!(?ips, "the Node's addresses changed");
+                self.inputs.node.send_modify(|node| node.ips = ips);
             }
             self.mirror
                 .cache_put(&pool_label_key(&self.config), self.pool().as_bytes());
@@ -363,6 +377,13 @@ impl Proxy {
         };
         self.watch_input(stream, &self.inputs.tenant_read, update).await;
     }
+}
+
+fn internal_ips(node: &Value) -> Vec<IpAddr> {
+    let addresses = items(&node["status"]["addresses"]).filter(|address| address["type"] == "InternalIP");
+    addresses
+        .filter_map(|address| address["address"].as_str()?.parse().ok())
+        .collect()
 }
 
 /// The `Authorization` header for a Secret, if it holds the token of the service account `default`.

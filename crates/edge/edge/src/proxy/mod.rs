@@ -4,6 +4,7 @@
 //! are served from shared streams (`stream`, `sync`). Other reads are forwarded, stored, and served from the mirror
 //! when forwarding fails. The entry type is [`Proxy`]; it is independent of sockets or certificates.
 
+mod clients;
 mod documents;
 mod forward;
 mod history;
@@ -283,6 +284,7 @@ impl Proxy {
     async fn serve(self: &Arc<Self>, request: Request<Body>, peer: &Peer, listener: Listener) -> ProxyResult {
         let (mut head, body) = request.into_parts();
         let (credential, principal) = self.authenticate(&head.headers, peer, listener).await?;
+        self.record_client(principal.as_deref().unwrap_or_default());
         let query = Query::parse(head.uri.query().unwrap_or_default());
         let info = RequestInfo::parse(&head.method, head.uri.path(), &query);
         let mut call = ApiCall {

@@ -133,13 +133,9 @@ impl Proxy {
         }
     }
 
-    /// This node's address in the pool's member list.
-    pub(crate) fn member_address(&self) -> Option<IpAddr> {
-        self.pod_reports
-            .members
-            .borrow()
-            .get(&self.config.node_name)
-            .copied()
+    /// The pool's nodes with the addresses at which they reach each other.
+    pub(crate) fn members(&self) -> Members {
+        self.pod_reports.members.borrow().clone()
     }
 
     pub(super) fn peer_states(&self) -> BTreeMap<String, String> {

@@ -35,12 +35,15 @@ fn ca_fingerprints(pem: &str) -> Vec<String> {
 impl Proxy {
     /// Compares the CA bundle with the stored one, and purges the former cluster's data if they share no key. The
     /// comparison runs only while the pod stream is live, so that a wrong CA file cannot make an offline node drop its
-    /// data.
+    /// data. A new mirror lacks what running pods have read, as a purged one does.
     pub(super) async fn detect_cluster_change(&self) {
         let pods = self.pod_stream();
-        let mut changes = pods.changes();
+        let (mut changes, mut is_mirror_new) = (pods.changes(), self.node_pods().is_none());
         loop {
             if pods.phase() == Phase::Live {
+                if std::mem::take(&mut is_mirror_new) {
+                    self.record_loss(|_| true);
+                }
                 let keys = ca_fingerprints(&self.cloud.ca_pem());
                 let stored = self.mirror.cache_get(CA_FINGERPRINTS_KEY).unwrap_or_default();
                 let stored = String::from_utf8_lossy(&stored);
@@ -58,6 +61,7 @@ impl Proxy {
     /// tokens.
     fn purge_former_cluster(&self) {
         tracing::warn!("the cluster CA was replaced; dropping stored tokens and users' data");
+        self.record_loss(|_| true);
         *self.auth_cache.locked() = AuthCache::default();
         for (key, _) in AUTH_KEY_PREFIXES
             .iter()

@@ -1,7 +1,7 @@
 //! All streams (shared list-and-watches), running or dormant (without subscribers): subscribing, deriving one from a
 //! wider one, and garbage collection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::status::StreamStatus;
 const SWEEP_PERIOD: Duration = Duration::from_secs(10);
 /// A stream that was listed this recently is not compared with the cloud again when it starts.
 const SKIP_AUDIT_WINDOW: Duration = Duration::from_secs(10);
-/// How long an unused dormant stream is kept, unless a pod references it. Only the time during which the proxy runs is
+/// How long an unused dormant stream is kept, unless a pod references it or runs as its user. Only the time during which the proxy runs is
 /// counted.
 const RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// The retention of a dormant stream that holds Secrets.
@@ -230,6 +230,7 @@ impl Proxy {
             )
         });
         let (mut stream_count, mut object_count) = (0, 0);
+        let (pod_principals, mut evicted_principals) = (self.pod_principals(), BTreeSet::new());
         for info in stored {
             let Some(stream) = self.streams.locked().get(&info.key).cloned() else {
                 self.mirror.remove_stream(&info.key);
@@ -247,16 +248,20 @@ impl Proxy {
             } else {
                 RETENTION
             };
+            // A pod may read a list only when it starts, and needs it again after a reboot.
             if (self.cloud.is_online()
+                && !pod_principals.contains(&info.key.principal)
                 && self.mirror.running_time().duration_since(info.last_used) > retention)
                 || stream_count == MAX_DORMANT_STREAMS
                 || object_count + info.objects > MAX_DORMANT_OBJECTS
             {
                 stream.clear();
+                evicted_principals.insert(info.key.principal);
             } else {
                 stream_count += 1;
                 object_count += info.objects;
             }
         }
+        self.record_loss(|principal| evicted_principals.contains(principal));
     }
 }

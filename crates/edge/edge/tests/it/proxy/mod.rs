@@ -1,6 +1,7 @@
 //! Tests the data path with tokio's paused clock. The proxies reach an in-process API server with RBAC over a
 //! simulated network link, which tests can break.
 
+mod clients;
 mod convergence;
 mod faults;
 mod filters;

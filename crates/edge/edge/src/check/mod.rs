@@ -1,15 +1,21 @@
 //! Gathers the input for [`edge_policy::check`], and keeps the last report for the Node's condition and the metrics.
 
+mod cri;
+mod machine;
+mod sockets;
+
 use std::fmt::Write as _;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use edge_policy::check::{self, CheckInput, Connection, Report, Verdict};
+use edge_policy::check::{self, CheckInput, Connection, Listener, Listeners, Report, Verdict};
+use edge_policy::peers::PeerState;
 use machinery::json::items;
 use serde_json::Value;
 use tokio::sync::watch;
 
+use crate::addresses::Addresses;
 use crate::certs::{ca_validity, client_cert_validity};
 use crate::cloud::Problem;
 use crate::config::Mode;
@@ -17,6 +23,14 @@ use crate::node::Daemon;
 
 /// How long the name of an API server may take to resolve.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a check runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    Timer,
+    /// Somebody asked, and may cut the power next.
+    Request,
+}
 
 /// The results of earlier checks.
 #[derive(Debug, Default)]
@@ -43,7 +57,8 @@ impl Daemon {
     }
 
     /// Whether the node would survive a reboot offline now.
-    pub(crate) async fn check_offline_readiness(&self) -> Report {
+    pub(crate) async fn check_offline_readiness(&self, trigger: Trigger) -> Report {
+        let (machine, listeners) = (machine::read(trigger).await, self.listeners().await);
         let kubelet_uses_proxy = self.heartbeat.kubelet_uses_proxy();
         if kubelet_uses_proxy && self.cloud.is_online() {
             self.check_results
@@ -76,6 +91,9 @@ impl Daemon {
                 .map(|pods| pods.iter().map(|pod| &pod.bytes[..]).collect()),
             uncached_dependencies: uncached_dependencies.chain(self.proxy.missing_tokens()).collect(),
             nonexistent_dependencies: self.proxy.nonexistent_references(),
+            incomplete_clients: self.proxy.incomplete_clients(),
+            listeners,
+            machine,
             storage_error: match self.config.mode {
                 Mode::Edge => self.proxy.status().storage_error,
                 Mode::Cloud => Some("--working-mode cloud stores nothing".to_owned()),
@@ -94,9 +112,42 @@ impl Daemon {
         report
     }
 
+    async fn listeners(&self) -> Listeners {
+        let listener = |ip: IpAddr, error: Option<String>| Listener {
+            ip,
+            error,
+            is_in_certificate: ip.is_unspecified() || self.serving_cert.has_address(ip),
+        };
+        let Addresses { node, service } = Addresses::read(&self.proxy).await;
+        let pod_facing_ip = node.proxy_ip(service.as_slice());
+        let is_bound = self.pod_facing_ips.borrow().contains(&pod_facing_ip);
+        let members = self.proxy.members();
+        let pool_ip = members.get(&node.name).filter(|_| members.len() > 1);
+        let pool_error = |ip: IpAddr| match self.config.node_ip {
+            Some(flag) if flag != ip && !flag.is_unspecified() => Some(format!("--node-ip is {flag}")),
+            _ if UdpSocket::bind((ip, 0)).is_err() => Some("the node does not have that address".to_owned()),
+            _ => self.pool_listener_error.borrow().clone(),
+        };
+        let mut peers = self.proxy.status().peers;
+        peers.retain(|_, state| state == PeerState::Unreached.name());
+        Listeners {
+            for_pods: Some(listener(
+                pod_facing_ip,
+                (!is_bound).then(|| "it cannot listen there".to_owned()),
+            )),
+            for_pool: pool_ip.map(|ip| listener(*ip, pool_error(*ip))),
+            unreached_peers: peers.into_keys().collect(),
+            pool_port: self.config.multiplexer_port,
+        }
+    }
+
     async fn direct_connections(&self) -> Result<Vec<Connection>, String> {
         let mut servers = Vec::new();
         for server in self.cloud.servers() {
+            // Behind a web proxy, the name may not resolve, and looking it up would tell nothing.
+            if self.cloud.client_config().is_proxied(&server.url) {
+                continue;
+            }
             let resolve = async {
                 let url: http::Uri = server.url.parse().ok()?;
                 let host = url.host()?.trim_matches(['[', ']']).to_owned();
@@ -123,8 +174,7 @@ impl Daemon {
             .proxy
             .object_read_by_node("", "services", "default", "kubernetes")["spec"];
         let service = socket(&spec["clusterIP"], &spec["ports"]);
-        let scan =
-            move || crate::sockets::connections(Path::new("/proc"), std::process::id(), &servers, service);
+        let scan = move || sockets::connections(Path::new("/proc"), std::process::id(), &servers, service);
         tokio::task::spawn_blocking(scan)
             .await
             .map_err(|error| error.to_string())?
