@@ -19,8 +19,9 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What only the long tests run.
-pub(crate) const LONG: [&str; 8] = [
+pub(crate) const LONG: [&str; 9] = [
     "kubeadm",
+    "crictl",
     "agnhost",
     "sample-apiserver",
     "converter",
@@ -48,7 +49,7 @@ pub(crate) const PROGRAMS: [&str; 13] = [
 ];
 
 /// What runs on a real node.
-pub(crate) const NODE: [&str; 4] = ["kubelet", "kube-proxy", "coredns", "flanneld"];
+pub(crate) const NODE: [&str; 5] = ["kubelet", "kube-proxy", "coredns", "flanneld", "flannel-cni"];
 
 /// The folder with `bin/`, which also holds the state of the tests.
 pub(crate) fn directory() -> PathBuf {

@@ -65,17 +65,10 @@ items:
   metadata: {name: flannel, namespace: kube-system}
   data:
     net-conf.json: '{"Network": "10.244.0.0/16", "Backend": {"Type": "vxlan"}}'
-    # In place of flannel's CNI plugin, which also hands flanneld's subnet to the bridge plugin.
-    configure.sh: |
-      until [ -s /run/flannel/subnet.env ]; do sleep 0.2; done
-      . /run/flannel/subnet.env
-      cat >/cni/new <<END
+    cni-conf.json: |
       {"cniVersion": "0.4.0", "name": "pods", "plugins": [
-        {"type": "bridge", "isDefaultGateway": true, "hairpinMode": true, "mtu": $FLANNEL_MTU,
-         "ipam": {"type": "host-local", "subnet": "${FLANNEL_SUBNET%.*}.0/24"}},
+        {"type": "flannel", "delegate": {"isDefaultGateway": true, "hairpinMode": true}},
         {"type": "portmap", "capabilities": {"portMappings": true}}]}
-      END
-      mv /cni/new /cni/10-flannel.conflist
 - apiVersion: apps/v1
   kind: DaemonSet
   metadata: {name: flannel, namespace: kube-system}
@@ -90,14 +83,15 @@ items:
         containers:
         - name: flannel
           image: localhost/host:1
-          command: [sh, -c, 'sh /etc/kube-flannel/configure.sh & exec /programs/flanneld --kube-subnet-mgr --ip-masq']
+          command: [sh, -c, 'cp /etc/kube-flannel/cni-conf.json /cni/10-flannel.conflist && exec /programs/flanneld --kube-subnet-mgr --ip-masq']
           env:
           - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           - {name: POD_NAMESPACE, value: kube-system}
           securityContext: *network
-          volumeMounts: [*programs, *usr, *alternatives, {name: config, mountPath: /etc/kube-flannel}, {name: cni, mountPath: /cni}]
+          volumeMounts: [*programs, *usr, *alternatives, {name: config, mountPath: /etc/kube-flannel}, {name: cni, mountPath: /cni},
+            {name: run, mountPath: /run/flannel}]
         volumes: [*programs-volume, *usr-volume, *alternatives-volume, {name: config, configMap: {name: flannel}},
-          {name: cni, hostPath: {path: /run/cni-conf}}]
+          {name: cni, hostPath: {path: /run/cni-conf}}, {name: run, hostPath: {path: /run/flannel, type: DirectoryOrCreate}}]
 
 - {apiVersion: v1, kind: ServiceAccount, metadata: {name: coredns, namespace: kube-system}}
 - apiVersion: rbac.authorization.k8s.io/v1

@@ -111,13 +111,13 @@ impl<'a> Machine<'a> {
     }
 
     /// `edge check` finds no fault of the node. The proxy shares its PID namespace with the cloud and the other proxy,
-    /// so it reports their direct connections.
+    /// so it reports their direct connections. The node has no systemd, so what starts at boot is unknown.
     fn assert_check(&self) {
         wait_for("the node passes its check", PATIENCE, || {
             let text = get(&self.node, "http://127.0.0.1:10267/v1/check")?;
             let report: Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
             let findings = report["findings"].as_array().unwrap().iter();
-            let mut faults = findings.filter(|it| it["verdict"] != "ok");
+            let mut faults = findings.filter(|it| it["verdict"] != "ok" && it["check"] != "boot");
             let outsiders = [
                 "kube-apiserver",
                 "kube-controller",
@@ -127,8 +127,9 @@ impl<'a> Machine<'a> {
             ];
             let outsiders =
                 outsiders.map(|name| Value::from(format!("the process {name:?} bypasses the proxy")));
-            let is_right =
-                faults.all(|it| outsiders.contains(&it["message"])) && text.contains("kube-scheduler");
+            let is_right = faults.all(|it| outsiders.contains(&it["message"]))
+                && text.contains("kube-scheduler")
+                && text.contains("(flannel, bridge");
             is_right.then_some(()).ok_or(text)
         });
     }
@@ -207,7 +208,7 @@ pub(crate) fn start_pools(site: &Site, admin: &Kubectl, plane: &ControlPlane) ->
 }
 
 /// An image with no files of its own: its pods mount the machine's `/usr`, for libc and iptables.
-fn add_host_image(site: &Site) {
+pub(crate) fn add_host_image(site: &Site) {
     let root = site.folder.join("host-image");
     fs::create_dir(&root).unwrap();
     for name in ["bin", "sbin", "lib", "lib64"] {
