@@ -53,6 +53,10 @@ fn a_token_brings_certificates_that_rotate_and_brings_a_node_back_after_they_exp
     };
     let plane = ControlPlane::start(&bench, "cloud", "api kcm");
     let (admin, hash) = (plane.kubectl(), prepare(&plane));
+    admin.with_input(
+        "create -f -",
+        "---\n{apiVersion: v1, kind: Node, metadata: {name: n1}, status: {addresses: [{type: InternalIP, address: 10.77.0.1}]}}",
+    );
     // Nothing listens at the first server.
     let servers = format!("10.77.0.1:1,{}", plane.url());
     let start = |hash: &str| {

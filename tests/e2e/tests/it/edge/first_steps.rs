@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use e2e::{Bench, Process, Up, contains, free_ports, tombolo};
+use e2e::{Bench, Kubectl, Process, Up, contains, free_ports, tombolo};
 
 use super::{PATIENCE, curl, wait_until};
 
@@ -93,6 +93,7 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     create("after", &second.unwrap());
     contains(&status().unwrap(), &["online since"]);
     admin_routes(&own_port);
+    follow_new_addresses(&admin, &node, port + 3);
 
     let check = tombolo(&bench, &["edge", "check", "--serve-port", &own_port])
         .output()
@@ -114,6 +115,23 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
             "no kubelet renews",
         ],
     );
+}
+
+/// The pool's port is served, with a valid certificate, at each address that the Node gets.
+fn follow_new_addresses(admin: &Kubectl, node: &Kubectl, pool_port: u16) {
+    for address in ["127.0.0.5", "127.0.0.6"] {
+        let request = || {
+            let server = format!("https://{address}:{pool_port}");
+            node.try_run(&format!("--server {server} get --raw /api/v1/services"))
+        };
+        contains(&request().unwrap_err(), &["certificate is valid for"]);
+        let status =
+            serde_json::json!({"status": {"addresses": [{"type": "InternalIP", "address": address}]}});
+        admin.run(&format!(
+            "patch node edge-1 --subresource status --type merge -p '{status}'"
+        ));
+        wait_until("the certificate has the address", "ServiceList", request);
+    }
 }
 
 fn admin_routes(own_port: &str) {
