@@ -20,6 +20,7 @@ mod endpoints;
 mod events;
 mod field;
 mod flow_control;
+pub mod image_pull;
 mod ip;
 mod lease;
 mod namespace;

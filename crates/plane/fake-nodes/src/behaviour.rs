@@ -6,9 +6,12 @@
 //! | `members.tombolo.io/exit-after` | how long its containers run | forever; 1s for Job pods and commands known to exit, such as `echo` |
 //! | `members.tombolo.io/exit-code` | their exit code | 0, or the command's |
 //! | `members.tombolo.io/fail` | `CrashLoopBackOff`, `ImagePullBackOff` or `NotReady`: it never becomes ready | |
+//!
+//! An image with the tag `missing` does not exist. A [pull pod](image_pull) takes 2s, and then fails to start as a real one does.
 
 use std::time::Duration;
 
+use builtin_kinds::image_pull;
 use serde_json::Value;
 
 use crate::commands;
@@ -38,6 +41,10 @@ pub enum Failure {
     ImagePullBackOff,
     /// The container runs, but its readiness probe fails.
     NotReady,
+    /// The registry does not have the image.
+    ImageNotFound,
+    /// The command does not exist.
+    StartError,
 }
 
 impl Behaviour {
@@ -58,8 +65,10 @@ impl Behaviour {
             "OnFailure" => exit_code != 0,
             _ => true,
         };
+        let only_pulls = containers(pod).any(|it| it["command"][0] == image_pull::COMMAND);
+        let default_start = Duration::from_millis(if only_pulls { 2000 } else { 200 });
         Self {
-            start_after: parse_duration(&annotation("start-after")).unwrap_or(Duration::from_millis(200)),
+            start_after: parse_duration(&annotation("start-after")).unwrap_or(default_start),
             exit_after: exit_after.or(default_exit),
             exit_code,
             // Job pods and pods with `exit-after` never restart.
@@ -68,10 +77,16 @@ impl Behaviour {
                 "CrashLoopBackOff" => Some(Failure::CrashLoopBackOff),
                 "ImagePullBackOff" => Some(Failure::ImagePullBackOff),
                 "NotReady" => Some(Failure::NotReady),
-                _ => None,
+                _ if containers(pod).any(is_missing) => Some(Failure::ImageNotFound),
+                _ => only_pulls.then_some(Failure::StartError),
             },
         }
     }
+}
+
+/// Returns whether a container's image does not exist.
+pub(crate) fn is_missing(container: &Value) -> bool {
+    text(container, "/image").ends_with(":missing")
 }
 
 /// The exit code of a pod's containers, if all of them run commands known to exit.

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::behaviour::{Behaviour, Failure};
+use crate::behaviour::{self, Behaviour, Failure};
 use crate::owned_objects;
 use crate::plan::Timers;
 use crate::snapshot::{
@@ -70,6 +70,8 @@ fn next_status(pod: &Value, timers: &mut Timers) -> Option<Value> {
                 Some(Failure::NotReady) => Some(running_status(pod, false, timers.now)),
                 Some(Failure::CrashLoopBackOff) => waiting_status(pod, "CrashLoopBackOff", timers.now),
                 Some(Failure::ImagePullBackOff) => waiting_status(pod, "ImagePullBackOff", timers.now),
+                Some(Failure::ImageNotFound) => waiting_status(pod, "ErrImagePull", timers.now),
+                Some(Failure::StartError) => Some(exited_status(pod, 128, timers.now)),
             }
         }
     }
@@ -107,6 +109,14 @@ fn container_statuses(pod: &Value, status: impl Fn(&Value) -> Value) -> Value {
             entry["name"] = container["name"].clone();
             entry["image"] = container["image"].clone();
             entry["imageID"] = json!("simulated");
+            if behaviour::is_missing(container) {
+                let message = format!(
+                    "failed to resolve image: {}: not found",
+                    text(container, "/image")
+                );
+                entry["imageID"] = json!("");
+                entry["state"] = json!({"waiting": {"reason": "ErrImagePull", "message": message}});
+            }
             entry
         })
         .collect()

@@ -1,13 +1,14 @@
-//! Image preheat: before an over-the-air upgrade, a Job pulls the new images onto the pod's node.
+//! Image preheat: before an over-the-air upgrade, a Job pulls the new images onto the pod's node. Its [pods](image_pull) never
+//! start, so their status tells the result, and not the Job's.
 //!
 //! The edge proxy requests it by setting the pod's `PodImageReady` to false with the offered revision as its message.
 
 use std::sync::Arc;
 
+use builtin_kinds::image_pull::{self, Progress};
 use edge_api::builtin::JOBS;
 use edge_api::keys::{POD_IMAGE_READY_CONDITION, POD_NEED_UPGRADE_CONDITION, PREHEAT_LABEL};
 use jiff::Timestamp;
-use machinery::json::{items, list};
 use machinery::meta;
 use machinery::reconcile::{Action, Plan};
 use serde_json::{Value, json};
@@ -62,7 +63,9 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
         };
         let job = stale_jobs[index];
         let mut job_pods = snapshot.job_pods.iter().filter(|it| is_controlled_by(it, job));
-        let result = if is_condition_true(job, "Complete") || job_pods.any(|it| has_all_images(it)) {
+        let result = if is_condition_true(job, "Complete")
+            || job_pods.any(|it| image_pull::progress(it) == Progress::Pulled)
+        {
             new_condition(POD_IMAGE_READY_CONDITION, true, "PullImageSuccess", &message, now)
         } else if is_condition_true(job, "Failed") {
             let why = format!(
@@ -82,16 +85,6 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     plan
 }
 
-/// Whether the preheat pod has pulled all its images. A container runs the command `true`, and fails if its image
-/// lacks that program, but the image still counts as pulled.
-fn has_all_images(pod: &Value) -> bool {
-    let statuses = list(&pod["status"]["containerStatuses"]);
-    !statuses.is_empty()
-        && statuses
-            .iter()
-            .all(|it| it["imageID"].as_str().is_some_and(|id| !id.is_empty()))
-}
-
 fn job_name(pod: &Value, hash: &str) -> String {
     let name = format!("image-pre-pull-{}-{hash}", meta::name(pod));
     if name.len() <= 63 {
@@ -102,16 +95,7 @@ fn job_name(pod: &Value, hash: &str) -> String {
 }
 
 fn new_job(set: &Value, pod: &Value, name: &str) -> Value {
-    let spec = &set["spec"]["template"]["spec"];
-    let source_containers = items(&spec["containers"]).chain(items(&spec["initContainers"]));
-    let containers = source_containers.enumerate().map(|(index, container)| {
-        json!({
-            "name": format!("prepull-{index}"), "image": container["image"], "command": ["true"],
-            "imagePullPolicy": container["imagePullPolicy"],
-            // Copy the DaemonSet's security context, so that this pod passes the same admission policies.
-            "securityContext": container["securityContext"],
-        })
-    });
+    let spec = image_pull::pod_spec(&set["spec"]["template"]["spec"], node_of(pod));
     let labels = json!({PREHEAT_LABEL: meta::uid(set)});
     json!({
         "apiVersion": "batch/v1", "kind": "Job",
@@ -121,15 +105,7 @@ fn new_job(set: &Value, pod: &Value, name: &str) -> Value {
         },
         "spec": {
             "activeDeadlineSeconds": 600, "backoffLimit": 1,
-            "template": {
-                "metadata": {"labels": labels},
-                "spec": {
-                    "nodeName": node_of(pod), "restartPolicy": "Never", "containers": containers.collect::<Value>(),
-                    "tolerations": [{"operator": "Exists"}], "securityContext": spec["securityContext"],
-                    "hostNetwork": spec["hostNetwork"], "imagePullSecrets": spec["imagePullSecrets"],
-                    "serviceAccountName": spec["serviceAccountName"], "automountServiceAccountToken": false,
-                },
-            },
+            "template": {"metadata": {"labels": labels}, "spec": spec},
         },
     })
 }
