@@ -295,17 +295,11 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
         title(status.stable_version()),
         title(status.failed_version())
     )?;
-    let header = [
-        "WAVE",
-        "CLUSTERS",
-        "UPDATED",
-        "AVAILABLE",
-        "FAILED",
-        "UNREACHABLE",
-        "STATE",
-    ]
-    .map(str::to_owned);
     let waves = status.waves();
+    let pulled = waves.iter().any(|it| it.pulled().is_some()).then_some("PULLED");
+    let header = ["WAVE", "CLUSTERS"].into_iter().chain(pulled);
+    let header = header.chain(["UPDATED", "AVAILABLE", "FAILED", "UNREACHABLE", "STATE"]);
+    let header = Vec::from_iter(header.map(str::to_owned));
     let is_complete = phase(rollout) == Some(RolloutPhase::Complete);
     let is_stopped = matches!(
         phase(rollout),
@@ -314,9 +308,9 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
     let rows: Vec<Vec<String>> = waves
         .iter()
         .map(|wave| {
-            let mut row = vec![wave.name().to_owned()];
+            let mut row = vec![wave.name().to_owned(), wave.clusters().to_string()];
+            row.extend(pulled.map(|_| wave.pulled().unwrap_or(0).to_string()));
             let numbers = [
-                wave.clusters(),
                 wave.updated(),
                 wave.serving().unwrap_or(wave.available()),
                 wave.failed(),
@@ -345,6 +339,9 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
     if let Some((time, effect)) = status.fails_at().zip(failure_effect(rollout)) {
         let line = format!("deadline {time}; if the updated clusters are not available by then: {effect}");
         writeln!(out, "{}", sanitize(&line))?;
+    }
+    for pull in status.pulls() {
+        writeln!(out, "{}: {}", pull.cluster(), sanitize(&pull.summary()))?;
     }
     for failure in status.failures() {
         let reason = sanitize(failure.reason());

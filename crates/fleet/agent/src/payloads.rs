@@ -128,6 +128,7 @@ fn served(resources: &Value) -> Vec<&'static str> {
         (proxies::DEMAND, fleet_api::terms::FEATURE),
         (proxies::DEMAND, fleet_api::argocd::FEATURE),
         (proxies::DEMAND, fleet_api::pause::FEATURE),
+        (proxies::DEMAND, fleet_api::pre_pull::FEATURE),
         (proxies::DEMAND, fleet_api::retention::FEATURE),
         (proxies::DEMAND, fleet_api::drops::FEATURE),
         (proxies::DEMAND, fleet_api::releases::FEATURE),

@@ -9,6 +9,7 @@ mod observe;
 mod orphans;
 mod parking;
 mod pause;
+mod pre_pull;
 mod remove;
 mod report;
 mod retention;
@@ -35,7 +36,7 @@ use k8s_client::{
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{Notify, broadcast, watch};
 
 use self::orphans::Orphans;
 use self::parking::Parking;
@@ -129,6 +130,8 @@ pub struct Deployer {
     job_records: Mutex<BTreeMap<ObjectKey, crate::job_record::JobRecord>>,
     orphans: Orphans,
     parking: Parking,
+    /// Wakes the task that pulls images in advance.
+    pre_pulls: Notify,
     predecessor: PredecessorWatch,
     /// The UIDs and generations of the Descriptions that found what Argo CD had synced. Applying them erases the evidence.
     takeovers: Mutex<std::collections::BTreeSet<(String, i64)>>,
@@ -185,6 +188,7 @@ impl Deployer {
             job_records: Mutex::default(),
             orphans: Orphans::default(),
             parking: Parking::default(),
+            pre_pulls: Notify::new(),
             predecessor: PredecessorWatch::default(),
             takeovers: Mutex::default(),
             stamped: Mutex::default(),
@@ -228,6 +232,7 @@ impl Deployer {
                 .with_background_task(self.watch_mode())
                 .with_background_task(self.run_orphan_scans())
                 .with_background_task(self.report_retained())
+                .with_background_task(self.run_pre_pulls())
                 .with_background_task(self.predecessor.on_change(|| self.requeue_successors()))
                 .serve(&shutdown, |key| self.reconcile(key))
                 .await;
@@ -242,6 +247,17 @@ impl Deployer {
         }
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
         let is_helm = Description::view(change.object()).is_helm();
+        let [before, after] = [old, new].map(|it| {
+            let it = it?;
+            Some((
+                meta::annotation(it, fleet_api::pre_pull::REQUEST)?,
+                in_effect(it),
+                meta::is_deleting(it),
+            ))
+        });
+        if before != after {
+            self.pre_pulls.notify_one();
+        }
         if old.is_some() && is_helm || old.map(plan::recorded) != new.map(plan::recorded) {
             self.requeue_waiting(&change.key);
         }
@@ -336,6 +352,7 @@ impl Deployer {
                     self.queue.add(key);
                 }
                 self.orphans.request_scan();
+                self.pre_pulls.notify_one();
             }
         }
     }

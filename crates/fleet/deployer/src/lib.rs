@@ -29,6 +29,7 @@ mod needs;
 pub mod outcome;
 mod pacing;
 pub mod plan;
+mod pre_pull;
 mod predecessor;
 pub mod preview;
 mod problem;

@@ -113,16 +113,13 @@ impl Parameters {
             .kubernetes_version
             .iter()
             .try_for_each(|it| check("k8sVersion", it))?;
-        let served = status.served_apis().iter().filter(|_| self.reads_apis);
-        for (version, kinds) in served.filter_map(|it| it.split_once(' ')) {
-            for api in [version.to_owned()]
-                .into_iter()
-                .chain(kinds.split(' ').map(|it| format!("{version}/{it}")))
-            {
-                check("servedAPIs", &api)?;
-                settings.api_versions.push(api);
-            }
+        if self.reads_apis {
+            settings.api_versions = ManagedCluster::view(cluster.unwrap_or_default()).api_versions();
         }
+        settings
+            .api_versions
+            .iter()
+            .try_for_each(|it| check("servedAPIs", it))?;
         Ok(settings)
     }
 }

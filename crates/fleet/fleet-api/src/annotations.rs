@@ -124,6 +124,10 @@ pub const HEARTBEAT_REQUEST: &str = "clusters.tombolo.io/heartbeat-requested-aft
 pub const UPDATED_AT: &str = "apps.tombolo.io/updated-at";
 /// On a Base: the check that its cluster has failed since [`UPDATED_AT`].
 pub const FAILED_CHECK: &str = "apps.tombolo.io/failed-check";
+/// On a Base, set by a Rollout: the [attempt](crate::pre_pull::attempt) whose images its cluster pulls.
+pub const PRE_PULL: &str = "apps.tombolo.io/pre-pull-for";
+/// On a Base: since when that pull has not been able to proceed.
+pub const PULL_STALLED_SINCE: &str = "apps.tombolo.io/pull-stalled-since";
 /// On a ManagedCluster: its time zone, such as `Europe/Berlin`, for windows with `timeZone: Cluster`.
 pub const TIME_ZONE: &str = "apps.tombolo.io/time-zone";
 /// On a Base: the revision of each override that is in effect in its cluster, as JSON.

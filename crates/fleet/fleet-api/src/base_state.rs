@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::annotations::{
     BLOCKED, CHARTS_DIGEST, FAILED_CHECK, HELD_VERSION, INPUTS_DIGEST, LAST_HEARTBEAT, OVERRIDES_IN_FORCE,
-    PAYLOAD_GRANTS, UPDATED_AT, VERSION, WAITING_FOR, WAITING_OVERRIDES, WAITING_SINCE, WAVE,
+    PAYLOAD_GRANTS, PRE_PULL, PULL_STALLED_SINCE, UPDATED_AT, VERSION, WAITING_FOR, WAITING_OVERRIDES,
+    WAITING_SINCE, WAVE,
 };
 
 /// A cluster's progress in a Rollout. The default is that of a Base without a Rollout.
@@ -26,6 +27,10 @@ pub struct Progress<'a> {
     pub last_heartbeat: Option<&'a str>,
     /// The approval, window or dependency that it waits for.
     pub waiting_for: Option<&'a str>,
+    /// The [attempt](crate::pre_pull::attempt) whose images it pulls.
+    pub pre_pull: Option<&'a str>,
+    /// Since when that pull has not been able to proceed.
+    pub pull_stalled_since: Option<Timestamp>,
 }
 
 /// A view of a Base's state, in which a malformed value reads as absent. Each `set_` method returns a merge patch for
@@ -48,6 +53,8 @@ impl<'a> BaseState<'a> {
             failed_check: text(FAILED_CHECK),
             last_heartbeat: text(LAST_HEARTBEAT),
             waiting_for: self.waiting_for(),
+            pre_pull: text(PRE_PULL),
+            pull_stalled_since: text(PULL_STALLED_SINCE).and_then(|it| it.parse().ok()),
         }
     }
 
@@ -104,6 +111,8 @@ impl<'a> BaseState<'a> {
             FAILED_CHECK,
             LAST_HEARTBEAT,
             WAITING_FOR,
+            PRE_PULL,
+            PULL_STALLED_SINCE,
         ];
         let is_progress = move |key: &str| self.version().is_some() && progress.contains(&key);
         machinery::json::entries(&self.0["metadata"]["annotations"])
@@ -122,6 +131,11 @@ impl<'a> BaseState<'a> {
             (FAILED_CHECK, progress.failed_check),
             (LAST_HEARTBEAT, progress.last_heartbeat),
             (WAITING_FOR, progress.waiting_for),
+            (PRE_PULL, progress.pre_pull),
+            (
+                PULL_STALLED_SINCE,
+                progress.pull_stalled_since.map(conditions::time).as_deref(),
+            ),
         ])
     }
 

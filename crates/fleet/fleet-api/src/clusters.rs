@@ -44,6 +44,21 @@ impl<'a> ManagedClusterView<'a> {
         self.status().features().contains(feature)
     }
 
+    /// Returns the served APIs in the form of Helm's capabilities, such as `batch/v1` and `batch/v1/Job`.
+    pub fn api_versions(self) -> Vec<String> {
+        let mut all = Vec::new();
+        for (version, kinds) in self
+            .status()
+            .served_apis()
+            .iter()
+            .filter_map(|it| it.split_once(' '))
+        {
+            all.push(version.to_owned());
+            all.extend(kinds.split(' ').map(|kind| format!("{version}/{kind}")));
+        }
+        all
+    }
+
     /// Returns whether the agent keeps a tunnel to the hub.
     pub fn uses_tunnel(self) -> bool {
         self.status().use_socket() == Some(true)

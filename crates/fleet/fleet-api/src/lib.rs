@@ -42,6 +42,7 @@ pub mod overrides;
 mod patterns;
 pub mod pause;
 pub mod payloads;
+pub mod pre_pull;
 pub mod problems;
 pub mod proxies;
 pub mod reasons;

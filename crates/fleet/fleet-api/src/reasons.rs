@@ -237,6 +237,10 @@ pub const WAITING_FOR_WINDOW: &str = "WaitingForWindow";
 pub const WAITING_FOR_TIME_ZONE: &str = "WaitingForTimeZone";
 /// Reason of [`PROGRESSING`].
 pub const WAITING_FOR_DEPENDENCY: &str = "WaitingForDependency";
+/// Reason of [`PROGRESSING`].
+pub const WAITING_FOR_IMAGES: &str = "WaitingForImages";
+/// Event (warning) of a Rollout or its Subscription: some images are not pulled before an update.
+pub const IMAGES_NOT_PULLED: &str = "ImagesNotPulled";
 /// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`.
 pub const INVALID_ROLLOUT: &str = "InvalidRollout";
 /// Event (warning) of a Rollout, and reason of [`PROGRESSING`] at `False`: an older Rollout targets the same

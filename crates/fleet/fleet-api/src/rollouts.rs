@@ -100,6 +100,10 @@ pub struct RolloutSpec {
     /// While true, no further clusters are updated and failures are not evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
+    /// If true, a cluster pulls a version's new images once the wave before its own has started, and is updated only when
+    /// its nodes have them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pre_pull: Option<bool>,
     /// If set, a cluster starts an update only inside one of these windows. A rollback does not wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 32))]
@@ -252,6 +256,9 @@ pub struct RolloutStatus {
     /// The first ten clusters that failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<ClusterFailure>,
+    /// With `prePull`: ten of the clusters that are pulling, or cannot pull all images. Those with a message come first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pulls: Vec<ClusterPull>,
     /// The conditions `Progressing` and `Healthy`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
@@ -347,6 +354,9 @@ pub struct WaveStatus {
     pub name: String,
     /// Number of clusters in the wave.
     pub clusters: i32,
+    /// With `prePull`: number of clusters that have pulled the target version's images, or have been given that version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pulled: Option<i32>,
     /// Number of clusters that have applied the target version.
     pub updated: i32,
     /// Number of updated clusters in which all feeds are available.
@@ -387,6 +397,33 @@ pub struct ClusterFailure {
     pub cluster: String,
     /// Why the cluster failed.
     pub reason: String,
+}
+
+/// A cluster's progress with the target version's images.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterPull {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// Number of nodes that need images.
+    pub nodes: i32,
+    /// Number of those that have them all.
+    pub pulled: i32,
+    /// What delays the pull, or is not pulled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+impl ClusterPullView<'_> {
+    /// Such as `images on 1 of 2 nodes; node box-2: it is not ready`.
+    pub fn summary(self) -> String {
+        let counts = format!("images on {} of {} nodes", self.pulled(), self.nodes());
+        match self.message() {
+            Some(message) if self.nodes() == 0 => message.to_owned(),
+            Some(message) => format!("{counts}; {message}"),
+            None => counts,
+        }
+    }
 }
 
 const DURATION_PATTERN: &str = "^([0-9]+(\\.[0-9]+)?(ms|s|m|h))+$";

@@ -174,7 +174,7 @@ impl Requirements {
     }
 
     /// Returns whether a replica may be scheduled to a node, ignoring its resources.
-    fn fits(&self, node: &Value) -> bool {
+    pub fn fits(&self, node: &Value) -> bool {
         let matches = |selector: &LabelSelector| selector.matches(|key| meta::label(node, key));
         let selected =
             matches(&self.node_selector) && (self.affinity.is_empty() || self.affinity.iter().any(matches));

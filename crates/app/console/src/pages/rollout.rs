@@ -71,6 +71,10 @@ fn wave(
     } else {
         String::new()
     };
+    let pulled = wave
+        .pulled()
+        .filter(|_| updated < clusters)
+        .map(|it| format!(", {it} with images"));
     Wave {
         name: wave.name().to_owned(),
         status: status.note(unreachable),
@@ -78,8 +82,9 @@ fn wave(
             available,
             clusters,
             format!(
-                "{updated} of {clusters} updated, {} available",
-                wave.serving().unwrap_or(wave.available())
+                "{updated} of {clusters} updated, {} available{}",
+                wave.serving().unwrap_or(wave.available()),
+                pulled.unwrap_or_default()
             ),
         ),
     }
@@ -121,6 +126,9 @@ pub(super) fn section(rollout: &Value, unavailable: Health) -> Section {
         ]),
         Block::Waves(waves),
     ];
+    let pulls = status.pulls();
+    let rows = pulls.iter().map(|it| [it.cluster().into(), it.summary().into()]);
+    blocks.extend((!pulls.is_empty()).then(|| Block::table(["Pulling in", "Progress"], rows)));
     let failures = status.failures();
     let rows = failures
         .iter()

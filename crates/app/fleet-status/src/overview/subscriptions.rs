@@ -133,6 +133,7 @@ fn status(subscription: &Value, rollout: Option<&Value>, problem: Option<&Proble
                 reasons::WAITING_FOR_APPROVAL,
                 reasons::WAITING_FOR_WINDOW,
                 reasons::WAITING_FOR_DEPENDENCY,
+                reasons::WAITING_FOR_IMAGES,
             ]
             .into_iter()
             .find(|it| condition(rollout, reasons::PROGRESSING)["reason"] == *it),
@@ -192,7 +193,12 @@ fn lines(group: &cause::Group) -> Vec<cause::Group> {
 
 fn is_at_a_gate(rollout: &Value) -> bool {
     let reason = text(&condition(rollout, reasons::PROGRESSING)["reason"]);
-    [reasons::WAITING_FOR_APPROVAL, reasons::WAITING_FOR_WINDOW].contains(&reason)
+    [
+        reasons::WAITING_FOR_APPROVAL,
+        reasons::WAITING_FOR_WINDOW,
+        reasons::WAITING_FOR_IMAGES,
+    ]
+    .contains(&reason)
 }
 
 /// Whether all that is unavailable are feeds that some clusters have not been given.
@@ -548,6 +554,7 @@ fn rollout_problem(rollout: &Value, subscription: Option<&Value>) -> Option<Prob
             reasons::WAITING_FOR_DEPENDENCY,
             "is waiting for a dependency",
         ),
+        (reasons::WAITING_FOR_IMAGES, _) => (Warning, reasons::WAITING_FOR_IMAGES, "is waiting for images"),
         (_, Some(Phase::Failed)) => (Error, reasons::ROLLOUT_FAILED, "failed"),
         (_, Some(Phase::RollingBack)) => (Error, reasons::ROLLING_BACK, "is rolling back"),
         (_, Some(Phase::RolledBack)) => (
@@ -559,6 +566,12 @@ fn rollout_problem(rollout: &Value, subscription: Option<&Value>) -> Option<Prob
         (_, Some(Phase::Progressing | Phase::Complete) | None) => return None,
     };
     let mut problem = condition_problem(severity, reason, rollout, phrase, progressing);
+    let mut pulls = Rollout::view(rollout).status().pulls().iter();
+    problem.causes.extend(
+        pulls
+            .next()
+            .map(|it| format!("{}: {}", it.cluster(), it.summary())),
+    );
     let failures = Rollout::view(rollout).status().failures();
     let names: Vec<String> = failures.iter().map(|it| it.cluster().to_owned()).collect();
     if let Some(first) = failures.iter().next() {

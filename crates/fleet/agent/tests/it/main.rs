@@ -16,6 +16,7 @@ mod member;
 mod metered;
 mod orphans;
 mod ownership;
+mod pre_pull;
 mod problems;
 mod registering;
 mod releases;

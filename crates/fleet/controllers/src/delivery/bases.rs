@@ -60,6 +60,7 @@ impl Delivery {
                 waiting = self.waiting_drops(base, subscription);
             }
             let stored = self.stored_descriptions_of(base);
+            self.enqueue_pre_pull(base, &stored);
             if !self.shared.cache(&payloads::PAYLOADS).has_synced()
                 && stored.iter().any(|it| fleet_api::index::reference(it).is_some())
             {

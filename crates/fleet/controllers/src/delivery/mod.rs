@@ -13,6 +13,7 @@ mod inputs;
 mod pause;
 mod payload_indexes;
 pub(crate) mod payloads;
+mod pre_pull;
 mod reconcile;
 mod rendering;
 mod revisions;
@@ -38,6 +39,7 @@ use distribution::render::object::RenderCache;
 use distribution::revision::version::Version;
 
 use fleet_api::teams::Tenancy;
+use k8s_client::controller::Controller;
 use k8s_client::{ObjectKey, Queue, QueueOptions};
 use runtime::CancellationToken;
 
@@ -97,6 +99,8 @@ pub(crate) struct Delivery {
     sealer: Arc<Sealer>,
     indexes: Mutex<Indexes>,
     queue: Queue<Job>,
+    /// The Bases whose pre-pull request may be outdated.
+    pre_pulls: Queue<ObjectKey>,
     /// Set while the handlers see the objects that were cached at the start. All Bases are queued after that.
     is_replaying: AtomicBool,
     /// Whether this controller creates FeedInventories.
@@ -145,11 +149,11 @@ pub(crate) async fn run(
     sealer: &Arc<Sealer>,
     stop: &CancellationToken,
 ) {
-    let options = QueueOptions {
+    let options = || QueueOptions {
         base: Duration::from_millis(20),
         max: Duration::from_secs(30),
     };
-    let queue = shared.context.queue("deployer", options);
+    let queue = shared.context.queue("deployer", options());
     let payload_indexes = PayloadIndexes::new(shared.cache(&fleet_api::payloads::PAYLOADS));
     let indexes = Indexes::new(shared, Arc::clone(&payload_indexes)).await;
     let delivery = Delivery {
@@ -158,6 +162,7 @@ pub(crate) async fn run(
         indexes: Mutex::new(indexes),
         values_sources: ObjectWatches::new(queue.clone()),
         queue,
+        pre_pulls: shared.context.queue("pre_pull", options()),
         is_replaying: AtomicBool::new(true),
         dependency_waits: Waits::default(),
         drop_waits: Waits::default(),
@@ -185,5 +190,10 @@ pub(crate) async fn run(
         histories: Mutex::default(),
     };
     let controller = delivery.controller(config.workers);
-    controller.serve(stop, |job| delivery.reconcile(job)).await;
+    let pre_pulls = Controller::for_queue(&delivery.pre_pulls, pre_pull::WORKERS);
+    futures::future::join(
+        controller.serve(stop, |job| delivery.reconcile(job)),
+        pre_pulls.serve(stop, |key| delivery.sync_pre_pull(key, stop)),
+    )
+    .await;
 }

@@ -13,6 +13,7 @@ use machinery::meta;
 use runtime::CancellationToken;
 use serde_json::Value;
 
+pub(crate) use self::pull_secrets::source_of;
 use crate::shared::Shared;
 
 /// Runs until the token is cancelled.

@@ -40,6 +40,29 @@ pub(super) fn uses_helper<'a>(
     releases::may_use_helper(object) && namespaces.into_iter().all(|it| tenancy.owner(it) == Owner::Admin)
 }
 
+/// Returns where an overridden HelmChart of a Subscription in `namespace` is pulled from, with its credentials.
+pub(crate) async fn source_of(shared: &Shared, chart: &Value, namespace: &str) -> Result<Source, String> {
+    let mut source = Source::from_object(chart).map_err(|it| it.to_string())?;
+    let (own, allowed) = (
+        meta::namespace(chart),
+        &shared.helm.options().pull_secret_namespaces,
+    );
+    if let Some((namespace, name)) =
+        spec::pull_secret(&chart["spec"], own, allowed).map_err(|it| it.to_string())?
+    {
+        let secret = shared
+            .client
+            .get(&kubernetes::SECRETS, Some(&namespace), &name)
+            .await;
+        let secret = secret.map_err(|error| runtime::Chain(&error).to_string())?;
+        source.add_pull_secret(&secret).map_err(|it| it.to_string())?;
+    }
+    if uses_helper(shared, chart, &source, [namespace, own]) {
+        shared.helm.add_helper_login(&mut source).await?;
+    }
+    Ok(source)
+}
+
 fn is_failed(release: &Value) -> bool {
     release["status"]["phase"] == "failed"
 }

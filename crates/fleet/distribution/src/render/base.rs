@@ -369,6 +369,7 @@ fn render_and_sync(
         too_large,
         order,
         skipped,
+        ..
     } = rendered.map_err(|error| {
         let message = error.to_string();
         let reason = reasons::FAILED_APPLYING_OVERRIDES;

@@ -21,6 +21,7 @@ use super::attached::Attached;
 use super::base::{DescriptionKind, View, current_generic, truncate};
 use super::object::{Input, RenderedObject};
 use super::pack::{self, Item, PackError, TooLarge};
+use super::pre_pull::Chart;
 use super::{retention, steps, team};
 use crate::directories::Hold;
 use crate::feed::Feed;
@@ -79,6 +80,9 @@ pub(super) struct Rendered {
     pub(super) order: steps::Order,
     /// The objects that stay in the cluster if it has them.
     pub(super) skipped: Vec<Feed>,
+    pub(super) charts: Vec<Chart>,
+    /// The archives of those charts that the hub stores.
+    pub(super) archives: Vec<Arc<RenderedObject>>,
 }
 
 /// The templates that a cluster gets from one version.
@@ -245,6 +249,12 @@ impl Rendered {
                 .map_err(RenderError::Run)?;
             raw.push(encode_values(view, feed, template, &values)?);
             chart_raw.push(encode(&chart));
+            self.charts.push(Chart {
+                feed: Feed::clone(feed),
+                object: chart,
+                values,
+                archive: None,
+            });
         }
         let spec = json!({"charts": names, "raw": raw, "chartRaw": chart_raw});
         let mut helm = description(view, DescriptionKind::Helm, spec, &applied);
@@ -258,6 +268,7 @@ impl Rendered {
             self.chunks
                 .extend(archives.iter().flat_map(|it| pack::missing_chunks(it, is_stored)));
         }
+        self.archives = archives;
         self.descriptions.push(helm);
         Ok(())
     }

@@ -9,6 +9,7 @@ pub mod index;
 pub mod kept;
 pub mod object;
 pub mod pack;
+pub mod pre_pull;
 pub mod release;
 pub mod restore;
 pub mod retention;

@@ -210,6 +210,24 @@ fn sealed(
     }
 }
 
+/// Returns the entry of a Secret for a cluster. `current` are the entries that it has.
+pub(super) fn seal_secret(
+    secret: &Value,
+    cluster: Option<&Value>,
+    current: &[Value],
+    seal: &dyn Seal,
+) -> Result<Value, PackError> {
+    let object = Feed::from_object(secret);
+    match recipient(cluster, seal) {
+        Ok(Some(key)) => sealed(&object, &secret.to_string(), &key, &sealed_entries(current), seal),
+        Ok(None) => Ok(Entry::Object(secret.clone()).to_raw()),
+        Err(reason) => Err(PackError {
+            object,
+            reason: reason.to_owned(),
+        }),
+    }
+}
+
 /// Encrypts a chart's values for a cluster. `current` is the existing Description.
 pub(crate) fn seal_values(
     chart: &Feed,

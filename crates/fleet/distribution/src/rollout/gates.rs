@@ -1,5 +1,5 @@
 //! What keeps a cluster from starting an update when its wave is due: an approval, a window, a dependency or a lost
-//! connection.
+//! connection. [`super::pre_pull`] adds its images.
 
 use std::time::Duration;
 
@@ -169,19 +169,20 @@ impl Reconciler<'_> {
         if self.members[member].version.is_none() || self.members[member].descriptions.is_empty() {
             return false;
         }
-        let Some(wave) = self
+        let wave = self
             .wave_of(member)
-            .filter(|it| !self.spec.waves[*it].windows.is_empty() || self.gates_of(member).next().is_some())
-        else {
+            .filter(|it| !self.spec.waves[*it].windows.is_empty() || self.gates_of(member).next().is_some());
+        if wave.is_none() && !self.pulls_first(member) {
             return false;
-        };
-        self.members[member].gate = self.closed_window(wave, member);
+        }
+        self.members[member].gate = wave.and_then(|it| self.closed_window(it, member));
         let it = &self.members[member];
         it.gate.is_some()
             || !it.is_reachable
             || it.is_paused
             || self.hold_for_dependency(member)
             || self.hold_disconnected(member)
+            || self.hold_for_images(member)
     }
 
     /// Returns the gate of the current wave or else of a waiting cluster, with the clusters at it.

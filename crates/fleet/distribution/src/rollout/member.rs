@@ -47,6 +47,10 @@ pub(super) struct Member {
     pub(super) updated_at: Option<Timestamp>,
     /// The check that it has failed since then.
     pub(super) failed_check: Option<String>,
+    /// The attempt whose images it pulls.
+    pub(super) pre_pull: Option<String>,
+    /// Since when that pull has not been able to proceed.
+    pub(super) pull_stalled_since: Option<Timestamp>,
     /// The number of divided feeds of which the cluster has no replicas.
     pub(super) idle_feeds: usize,
 }
@@ -116,6 +120,8 @@ impl Member {
                     wave: progress.wave,
                     waiting_since: progress.waiting_since.filter(|_| !is_paused),
                     last_heartbeat: progress.last_heartbeat.map(str::to_owned),
+                    pre_pull: progress.pre_pull.map(str::to_owned),
+                    pull_stalled_since: progress.pull_stalled_since,
                     gate: None,
                     is_reachable: clusters::is_ready(&cluster),
                     disconnected_since: None,
@@ -246,6 +252,8 @@ impl Member {
             failed_check: self.failed_check.as_deref(),
             last_heartbeat: self.last_heartbeat.as_deref(),
             waiting_for: self.gate.as_ref().map(|it| it.message.as_str()),
+            pre_pull: self.pre_pull.as_deref(),
+            pull_stalled_since: self.pull_stalled_since,
         })?;
         Some(Action::patch(&apps::BASES, base, patch))
     }

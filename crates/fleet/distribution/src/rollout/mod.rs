@@ -12,6 +12,7 @@ pub mod checks;
 mod conditions;
 mod gates;
 mod member;
+pub(crate) mod pre_pull;
 mod reconciler;
 mod spec;
 mod state;

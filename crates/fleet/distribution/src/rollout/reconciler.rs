@@ -338,7 +338,8 @@ impl Reconciler<'_> {
             self.track_all_waiting(&target);
             self.run_checks(&target);
             let failed = self.failed(&target);
-            let updated = self.members.iter().filter(|it| it.is_at(&target)).count();
+            let has_tried = |(index, it): &(usize, &Member)| it.is_at(&target) || failed.contains_key(index);
+            let updated = self.members.iter().enumerate().filter(has_tried).count();
             self.record_failures(&failed);
             if self.spec.failure_threshold.is_exceeded_by(failed.len(), updated) {
                 self.fail(failed.len());
@@ -351,6 +352,7 @@ impl Reconciler<'_> {
         self.converge_on_stable(&target);
         self.assign_stable();
         self.update_counts(&target);
+        self.track_pulls(&target);
         self.state.fails_at = self.failure_time(&target);
     }
 

@@ -110,6 +110,7 @@ pub(crate) struct Spec {
     pub(crate) failure_threshold: Amount,
     pub(crate) rolls_back: bool,
     pub(crate) paused: bool,
+    pub(crate) pre_pull: bool,
 }
 
 impl Spec {
@@ -200,6 +201,7 @@ impl Spec {
             failure_threshold: threshold.unwrap_or(Amount::Count(0)),
             rolls_back: spec.on_failure() != OnFailure::Pause,
             paused: spec.paused() == Some(true),
+            pre_pull: spec.pre_pull() == Some(true),
         })
     }
 }

@@ -3,7 +3,7 @@
 use fleet_api::kstatus::Health;
 use fleet_api::reasons;
 use fleet_api::revisions::Name;
-use fleet_api::rollouts::VersionRevision;
+use fleet_api::rollouts::{ClusterPull, VersionRevision};
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase, WaveStatusView};
 use fleet_api::view::unsigned;
 use jiff::Timestamp;
@@ -31,6 +31,7 @@ pub(super) struct WaveState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Counts {
     pub(super) clusters: usize,
+    pub(super) pulled: Option<usize>,
     pub(super) updated: usize,
     pub(super) available: usize,
     pub(super) serving: usize,
@@ -55,6 +56,8 @@ pub(super) struct State {
     /// The number of clusters with the target version, and of all clusters.
     pub(super) updated: Option<(usize, usize)>,
     pub(super) failures: Vec<Value>,
+    /// Each reconcile computes them anew.
+    pub(super) pulls: Vec<ClusterPull>,
     conditions: Vec<Value>,
 }
 
@@ -76,6 +79,7 @@ impl State {
                 Some((updated.parse().ok()?, total.parse().ok()?))
             }),
             failures: status.failures().as_slice().to_vec(),
+            pulls: Vec::new(),
             conditions: status.conditions().as_slice().to_vec(),
         }
     }
@@ -157,6 +161,7 @@ impl State {
             current_wave,
             updated,
             failures,
+            pulls,
             conditions,
         } = self;
         let waves: Vec<Value> = waves.iter().map(WaveState::to_value).collect();
@@ -191,6 +196,7 @@ impl State {
             ),
             ("waves", non_empty(&waves)),
             ("failures", non_empty(failures)),
+            ("pulls", (!pulls.is_empty()).then(|| json!(pulls))),
             ("conditions", non_empty(conditions)),
         ];
         Value::Object(present_fields(fields))
@@ -210,6 +216,7 @@ impl WaveState {
             completed: time(wave.completed_at()),
             counts: Counts {
                 clusters: count(wave.clusters()),
+                pulled: unsigned(wave.pulled()),
                 updated: count(wave.updated()),
                 available: count(wave.available()),
                 serving: count(wave.serving().unwrap_or(0)),
@@ -232,6 +239,7 @@ impl WaveState {
         } = self;
         let Counts {
             clusters,
+            pulled,
             updated,
             available,
             serving,
@@ -242,6 +250,7 @@ impl WaveState {
         Value::Object(present_fields([
             ("name", Some(json!(name))),
             ("clusters", Some(json!(clusters))),
+            ("pulled", pulled.map(|it| json!(it))),
             ("updated", Some(json!(updated))),
             ("available", Some(json!(available))),
             ("serving", Some(json!(serving))),

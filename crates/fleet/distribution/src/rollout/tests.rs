@@ -22,6 +22,7 @@ mod checks;
 mod completion;
 mod gates;
 mod lifecycle;
+mod pre_pull;
 mod properties;
 
 const RESERVED: &str = "reserved";
@@ -314,7 +315,7 @@ impl Fleet {
                 .strip_prefix("bad")
                 .is_some_and(|affected| affected.is_empty() || affected.contains(name));
             let available = i64::from(!is_bad);
-            let status = json!({
+            let mut status = json!({
                 "phase": "Success", "observedGeneration": meta::generation(&description),
                 "manifestStatuses": [{
                     "apiVersion": "apps/v1", "kind": "Deployment", "namespace": "shop", "name": "web",
@@ -322,6 +323,9 @@ impl Fleet {
                         "availableReplicas": available, "unavailableReplicas": 1 - available},
                 }],
             });
+            if let Some(pull) = description["status"].get("prePull") {
+                status["prePull"] = pull.clone();
+            }
             if description["status"] != status {
                 let mut description = Value::clone(&description);
                 description["status"] = status;

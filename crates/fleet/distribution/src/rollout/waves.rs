@@ -166,6 +166,7 @@ impl Reconciler<'_> {
             .filter(is_overdue)
             .filter_map(|member| Some((member, self.problem(member, version)?)))
             .chain(by_check)
+            .chain((0..self.members.len()).filter_map(|it| Some((it, self.pull_failure(it, version)?))))
             .collect()
     }
 
@@ -326,7 +327,7 @@ impl Reconciler<'_> {
                 .is_some_and(|it| BaseState::of(it).waiting_for().is_some());
             let is_full = in_flight >= limit;
             let is_held = (was_waiting || !is_full) && self.hold_for_dependency(*member);
-            if is_held || self.hold_disconnected(*member) || is_full {
+            if is_held || self.hold_disconnected(*member) || self.hold_for_images(*member) || is_full {
                 continue;
             }
             self.move_to(*member, target, Some(index));

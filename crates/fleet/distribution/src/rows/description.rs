@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::{Content, Rows, Shared, named};
 use crate::dividing::replicas;
 use crate::feed::Feed;
+use crate::rollout::pre_pull;
 use crate::status::{self, FeedReport, Notices};
 
 /// What a cluster reports of one object.
@@ -74,6 +75,7 @@ pub(crate) struct DescriptionState {
     /// `status.reason`.
     pub(crate) reason: Option<String>,
     pub(crate) notices: Notices,
+    pub(crate) pre_pull: Option<pre_pull::Report>,
 }
 
 impl DescriptionState {
@@ -162,6 +164,7 @@ impl DescriptionRow {
             version: meta::annotation(description, annotations::VERSION).map(str::to_owned),
             reason: view.status().reason().map(str::to_owned),
             notices: Notices::from_description(description),
+            pre_pull: pre_pull::Report::from_description(description),
         };
         Self {
             namespace: meta::namespace(description).into(),

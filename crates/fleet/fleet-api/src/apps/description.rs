@@ -133,6 +133,9 @@ pub struct DescriptionStatus {
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     #[schemars(with = "Vec<crate::cause::Condition>")]
     pub conditions: Vec<crd::Condition>,
+    /// The progress of pulling the next version's images, for a Rollout with `prePull`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pre_pull: Option<crate::pre_pull::PrePullStatus>,
 }
 
 /// The phase of a Description.

@@ -144,7 +144,9 @@ impl Delivery {
             FINALIZERS,
         ];
         let version = |it: &Value| meta::annotation(it, annotations::VERSION).map(str::to_owned);
-        let metadata_changed = changed(change, &ownership) || differs(change, version);
+        let metadata_changed = changed(change, &ownership)
+            || differs(change, version)
+            || annotated(change, &[fleet_api::pre_pull::REQUEST]);
         if metadata_changed || changed(change, &["/spec"]) {
             // The member can remove its labels and owner references, so also find the Base by name.
             let named = distribution::render::base::base_name(&change.key.name)
