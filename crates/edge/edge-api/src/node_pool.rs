@@ -160,16 +160,17 @@ pub struct ProxyUpgrade {
 
 /// The failed upgrade of a node's proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
 pub struct NodeFailure {
     /// The name of the Node.
-    pub node: String,
+    pub node_name: String,
     /// Why it failed.
     pub cause: String,
 }
 
 impl fmt::Display for NodeFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {}: {}", self.node, self.cause)
+        write!(f, "node {}: {}", self.node_name, self.cause)
     }
 }
 

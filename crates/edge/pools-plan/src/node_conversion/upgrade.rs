@@ -153,7 +153,7 @@ fn add_node<'a>(
         if let Some(PoolUpgrade { nodes, .. }) = former {
             let cause = upgrade_job::failure(job, &pods_of(snapshot, job));
             nodes.failure = nodes.failure.take().or(cause.map(|cause| NodeFailure {
-                node: name.to_owned(),
+                node_name: name.to_owned(),
                 cause,
             }));
             nodes.active.push(name.to_owned());
@@ -209,7 +209,7 @@ fn track_job(
         nodes.active.push(format!("{name}{note}"));
         if let Some(cause) = upgrade_job::failure(job, &pods).filter(|_| is_kept) {
             nodes.failure.get_or_insert(NodeFailure {
-                node: name.to_owned(),
+                node_name: name.to_owned(),
                 cause,
             });
         }
@@ -261,7 +261,7 @@ impl PoolUpgrade<'_> {
     fn failure_of_departed_node(&self, nodes: &[Arc<Value>]) -> Option<NodeFailure> {
         let failure = self.stored.failure.as_ref()?;
         let is_member = |it: &Arc<Value>| {
-            meta::name(it) == failure.node
+            meta::name(it) == failure.node_name
                 && node::pool(it) == Some(meta::name(self.pool))
                 && is_edge(it)
                 && !meta::is_deleting(it)

@@ -57,7 +57,7 @@ fn state_of_release_0_5(pool: &Value, request: &Request) -> Option<ProxyUpgrade>
             .filter(|_| failure.is_none())
             .map(|(_, pool)| pool.to_owned()),
         failure: failure.map(|(node, cause)| NodeFailure {
-            node: node.to_owned(),
+            node_name: node.to_owned(),
             cause: cause.to_owned(),
         }),
         ..initial_state(request)

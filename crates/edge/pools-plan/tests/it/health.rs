@@ -345,7 +345,7 @@ fn each_node_at_risk_is_reported_with_its_own_message() {
 
 #[test]
 fn a_failed_upgrade_is_reported_also_if_its_pool_is_offline() {
-    let state = json!({"image": "new", "failure": {"node": "a-1", "cause": "ErrImagePull"}});
+    let state = json!({"image": "new", "failure": {"nodeName": "a-1", "cause": "ErrImagePull"}});
     for (reason, state, expected) in [
         (
             "UpgradeFailed",
