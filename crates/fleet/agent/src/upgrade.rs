@@ -62,7 +62,12 @@ pub async fn run(
         return Err(Error::Upgrade(failure.cause));
     }
     annotate(member, json!({REQUESTED: image, FAILED: null})).await?;
-    let result = upgrade(member, image, timeout, env).await;
+    // An earlier pod may have begun the change.
+    let result = if Change::is_pending(&deployment) && agent_image(&deployment) == Some(image) {
+        outcome(member, image, env).await
+    } else {
+        upgrade(member, image, timeout, env).await
+    };
     if let (Some(job), Err(Error::Upgrade(cause))) = (job, &result) {
         let failure = json!(Failure {
             job: job.to_owned(),
@@ -113,6 +118,10 @@ async fn upgrade(member: &Client, image: &str, timeout: Duration, env: &Env) -> 
             }
         }
     }
+    outcome(member, image, env).await
+}
+
+async fn outcome(member: &Client, image: &str, env: &Env) -> Result<&'static str, Error> {
     plan::outcome(&settled(member, env).await?, image).map_err(Error::Upgrade)?;
     Ok("The agent is upgraded")
 }

@@ -60,7 +60,7 @@ fn id(cluster: &Value) -> &str {
 }
 
 impl Member {
-    /// Whether its agent was installed with `--no-node-affinity`. Such a cluster may refuse a Job that has one.
+    /// Whether its agent was installed without its node affinity. Such a cluster may refuse a Job that has one.
     fn lacks_node_affinity(&self) -> bool {
         let deployment = self.deployment.as_ref().filter(|it| agent_image(it).is_some());
         deployment.is_some_and(|it| it["spec"]["template"]["spec"]["affinity"]["nodeAffinity"].is_null())
