@@ -6,44 +6,61 @@
 #   node.sh cut|restore NAME IDX DIR   packets to and from the node vanish, or pass again; this outlasts a reboot
 #   node.sh offline|online NAME IDX DIR  the same for the control plane alone: the node still reaches the other nodes
 #   node.sh clean NAME IDX DIR         removes its cgroups, after it was killed
+#   node.sh prepare|cgroups NAME IDX DIR  for machine.sh: creates its link and cgroups, or lists the cgroups
 # DIR is the node's disk: its /var/lib is DIR/lib, its logs are DIR/*.log. It may not be below /var/lib or /run.
 #   env BIN, IMAGES         the folders of kubelet and kube-proxy, and of the image archives to import
 #   env KUBELET_SERVER      where the kubelet finds the API server (default: the control plane)
 #   env KUBELET_YAML        further lines of its configuration
 #   env KUBELET_FLAGS       further flags; so is DIR/kubelet.flags, which is read whenever the kubelet starts
 #   env PROXY_KUBECONFIG    kube-proxy's (default: the administrator's), or "none" for no kube-proxy
-#   env KUBELET=none        no kubelet: see box.sh
 #   env CNI=none            no pod network: a DaemonSet brings the routes, and writes a configuration to /run/cni-conf
 set -euo pipefail
 GW=10.77.0.1
+hierarchies() { awk '$3=="cgroup" || $3=="cgroup2"{print $2}' /proc/mounts; }
+remove_cgroups() { for g in $(hierarchies); do for top in "$g/$1"*; do [ ! -d "$top" ] || find "$top" -depth -type d -exec rmdir {} +; done; done; }
 if [ "${1:-}" = site ]; then
   shift
   unset HTTPS_PROXY https_proxy HTTP_PROXY http_proxy # nothing outside can be reached
+  # Mounts and links end with the namespaces, but cgroups do not.
+  export SITE_CGROUP=realkube-$$-$RANDOM
+  trap 'remove_cgroups "$SITE_CGROUP-"' EXIT
+  trap : INT TERM # wait for the site to end first
   # The shell stays, as process 1, to reap orphans.
-  exec unshare --net --mount --pid --fork --mount-proc --kill-child bash -ec '
+  # shellcheck disable=SC2016
+  setpriv --pdeathsig KILL unshare --net --mount --pid --fork --mount-proc --kill-child bash -ec '
     mount -t tmpfs tmpfs /run; touch /run/realkube-site
     ip link set lo up
     # EdgeX listens in the ephemeral range, where any client, even in TIME_WAIT, could have its ports.
     echo 59880-59882 >/proc/sys/net/ipv4/ip_local_reserved_ports
     ip link add rk0 address 02:00:0a:4d:00:01 type bridge; ip addr add "$0/24" dev rk0; ip link set rk0 up
-    ADVERTISE=$0 "$@"; exit' "$GW" "$@"
+    [ ! -d /proc/sys/net/ipv6 ] || ip addr add fd77::1/64 dev rk0 nodad
+    ADVERTISE=${ADVERTISE:-$0} "$@"; exit' "$GW" "$@"
+  exit
 fi
 [ $# -ge 4 ] || { sed -n 2,16p "$0"; exit 2; }
 CMD=$1 NAME=$2 IDX=$3 D=$4 C=${5:-}
-NS=rk-$NAME VETH=rkv$IDX CG=realkube-$(cksum <<<"$D" | cut -d' ' -f1)
+NS=rk-$NAME VETH=rkv$IDX CG=${SITE_CGROUP:-}-$NAME.node
 IP=10.77.0.$((100+IDX)) POD=10.77.$((100+IDX)).0/24
 [ -e /run/realkube-site ] || { echo "node.sh $CMD changes the network: run it inside 'node.sh site'" >&2; exit 2; }
 
-cgroups() { awk '$3=="cgroup" || $3=="cgroup2"{print $2}' /proc/mounts; }
 # Off the bridge the carrier stays, so nobody is told.
 plug() { if [ -e "$D/cut" ]; then ip link set "$VETH" nomaster; else ip link set "$VETH" master rk0; fi; }
 
-boot() {
-  mkdir -p "$D"/{lib,log,cni,pki,static-pods}; touch "$D/kubelet.flags" "$D/resolv.conf"
+prepare() {
   ip link del "$VETH" 2>/dev/null || true; ip netns del "$NS" 2>/dev/null || true
   ip netns add "$NS"
   ip link add "$VETH" type veth peer name eth0 address "$(printf '02:00:0a:4d:01:%02x' "$IDX")" netns "$NS"
   plug; ip link set "$VETH" up
+  # Two kubelets under one root would remove each other's pods.
+  for g in $(hierarchies); do
+    mkdir -p "$g/$CG"
+    [ ! -f "$g/cpuset.cpus" ] || { cat "$g/cpuset.cpus" >"$g/$CG/cpuset.cpus"; cat "$g/cpuset.mems" >"$g/$CG/cpuset.mems"; }
+  done
+}
+
+boot() {
+  mkdir -p "$D"/{lib,log,cni,pki,static-pods}; touch "$D/kubelet.flags" "$D/resolv.conf"
+  prepare
   [ "${CNI:-}" = none ] || ip route replace "$POD" via "$IP" dev rk0
   { echo "link set lo up"; echo "addr add $IP/24 dev eth0"; echo "link set eth0 up"; echo "route add default via $GW"
     # A failing ARP would turn a silent link into "no route to host".
@@ -55,6 +72,7 @@ boot() {
 }
 
 configure() {
+  mkdir -p "$D/cni-bin"; ln -sf /usr/lib/cni/* "$D/cni-bin"; ln -sf "$BIN/flannel-cni" "$D/cni-bin/flannel"
   [ "${CNI:-}" = none ] || cat >"$D/cni/10-rk.conflist" <<K
 {"cniVersion":"0.4.0","name":"rk","plugins":[
  {"type":"bridge","bridge":"cni0","isGateway":true,"ipMasq":false,"hairpinMode":true,
@@ -70,7 +88,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs","io.containerd.snapshot
   restrict_oom_score_adj = true
   disable_apparmor = true
   [plugins."io.containerd.grpc.v1.cri".cni]
-    bin_dir = "/usr/lib/cni"
+    bin_dir = "$D/cni-bin"
     conf_dir = "$D/cni"
 K
   [ -f "$D/pki/node.crt" ] || {
@@ -141,16 +159,11 @@ init() {
   done
   echo 1 >/proc/sys/net/ipv4/ip_forward
   [ ! -d /proc/sys/net/bridge ] || echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
-  # Two kubelets under one root would remove each other's pods.
-  for g in $(cgroups); do
-    mkdir -p "$g/$CG"
-    [ ! -f "$g/cpuset.cpus" ] || { cat "$g/cpuset.cpus" >"$g/$CG/cpuset.cpus"; cat "$g/cpuset.mems" >"$g/$CG/cpuset.mems"; }
-  done
   supervise containerd
   until [ -S /run/containerd/containerd.sock ] && ctr version >/dev/null 2>&1; do sleep 0.1; done
   [ -e "$D/imported" ] || for archive in "$IMAGES"/*.tar; do ctr -n k8s.io images import "$archive"; done
   touch "$D/imported"
-  [ "${KUBELET:-}" = none ] || supervise kubelet
+  supervise kubelet
   [ "${PROXY_KUBECONFIG:-}" = none ] || supervise kube-proxy
   echo booted
   wait
@@ -163,6 +176,8 @@ case $CMD in
   restore) rm -f "$D/cut"; plug ;;
   offline) iptables -I INPUT -s "$IP" -j DROP; iptables -I OUTPUT -d "$IP" -j DROP ;;
   online) iptables -D INPUT -s "$IP" -j DROP; iptables -D OUTPUT -d "$IP" -j DROP ;;
-  clean) for g in $(cgroups); do [ ! -d "$g/$CG" ] || find "$g/$CG" -depth -type d -exec rmdir {} +; done ;;
+  prepare) prepare ;;
+  cgroups) hierarchies | sed "s,\$,/$CG," ;;
+  clean) remove_cgroups "$CG" ;;
   *) exit 2 ;;
 esac

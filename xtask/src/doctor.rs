@@ -70,6 +70,14 @@ const PROGRAMS: &[(Need, &str, &str)] = &[
         "containerd",
         "runs pods; .ci/run names the other packages of real nodes",
     ),
+    (
+        SomeTests,
+        "systemd",
+        "is process 1 of the machines that kubeadm joins",
+    ),
+    (SomeTests, "mkfs.ext4", "formats their disks"),
+    (SomeTests, "losetup", "finds their loop devices"),
+    (SomeTests, "tinyproxy", "is the HTTPS proxy of one of them"),
     (SomeTests, "nft", "writes the rules of the pod network"),
     (SomeTests, "turnserver", "is its STUN server"),
     (SomeTests, "wireguard-go", "is its stock peer"),
@@ -78,7 +86,7 @@ const PROGRAMS: &[(Need, &str, &str)] = &[
 ];
 
 /// Shell commands that succeed if a program, or a substitute for it, is installed.
-const PROBES: [(&str, &str); 6] = [
+const PROBES: [(&str, &str); 7] = [
     ("rustfmt", "cargo fmt --version"),
     ("clippy", "cargo clippy --version"),
     (
@@ -87,6 +95,7 @@ const PROBES: [(&str, &str); 6] = [
     ),
     ("PostgreSQL", "tests/realkube/postgres.sh find"),
     ("MariaDB", "tests/realkube/mysql.sh find"),
+    ("systemd", "test -x /lib/systemd/systemd"),
     ("lua5.1", "lua5.1 -l dkjson -e ''"),
 ];
 

@@ -25,7 +25,7 @@ const EXPLORER_COMMIT_SEEDS: &str = "148,170407674,195568023,365755351,738433766
 const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "-parent"];
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 47] = [
+const LONG_TESTS: [&str; 50] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -62,6 +62,7 @@ const LONG_TESTS: [&str; 47] = [
     "recovery::a_restored_hub_has",
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
     "console::shared::",
+    "pre_pull::",
     "edge::certificates::",
     "edge::clients::",
     "first_hour::addons::",
@@ -76,10 +77,12 @@ const LONG_TESTS: [&str; 47] = [
     "first_hour::gitops::transports::",
     "first_hour::gitops::waiting::",
     "pools::raven_proxy::",
-    "pools::real_nodes::",
     "pools::regions::",
-    // These need kubeadm, or the previous release.
+    // Machines with systemd and kubeadm. The last also needs the previous release.
     "box_life::",
+    "pools::networks::",
+    "pools::offline_check::",
+    "pools::real_nodes::",
     "upgrades::",
 ];
 

@@ -1,4 +1,4 @@
-# What `kubeadm init` uploads, for a control plane of control-plane.sh and a node of box.sh.
+# What `kubeadm init` uploads, for a control plane of control-plane.sh and a machine of machine.sh.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
 nodeRegistration: {criSocket: "unix:///run/containerd/containerd.sock"}
@@ -12,7 +12,5 @@ kind: KubeletConfiguration
 cgroupDriver: cgroupfs
 failCgroupV1: false
 failSwapOn: false
-evictionHard: {memory.available: 100Mi, nodefs.available: 100Mi, imagefs.available: 100Mi}
-imageGCHighThresholdPercent: 100
 resolvConf: ""
 volumePluginDir: /var/lib/kubelet/volume-plugins

@@ -242,17 +242,17 @@ impl Drop for RealNode {
     }
 }
 
-fn script(name: &str) -> Command {
+pub(crate) fn script(name: &str) -> Command {
     let mut command = Command::new("bash");
     command.arg(scripts().join(name));
     command
 }
 
-fn run(command: &mut Command) {
+pub(crate) fn run(command: &mut Command) {
     try_run(command).unwrap_or_else(|complaint| panic!("{complaint}"));
 }
 
-fn try_run(command: &mut Command) -> Result<String, String> {
+pub(crate) fn try_run(command: &mut Command) -> Result<String, String> {
     let output = command
         .output()
         .map_err(|error| format!("{command:?}: {error}"))?;

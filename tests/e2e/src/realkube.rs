@@ -1,5 +1,6 @@
 //! Real control planes, through the scripts in `tests/realkube`.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -70,6 +71,14 @@ impl ControlPlane {
         self.script("up", "api");
     }
 
+    /// Restarts it with the same data, and with a new cluster CA and new certificates.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn change_ca(&self, parts: &str) {
+        self.script("change-ca", parts);
+    }
+
     /// Destroys it, and starts another at the same address, with new keys and no data.
     ///
     /// # Panics
@@ -116,7 +125,8 @@ impl ControlPlane {
 
     pub fn url(&self) -> String {
         let host = std::env::var("ADVERTISE").unwrap_or_else(|_| "127.0.0.1".to_owned());
-        format!("https://{host}:{}", self.port)
+        let host = host.parse().expect("ADVERTISE is an IP address");
+        format!("https://{}", SocketAddr::new(host, self.port))
     }
 
     /// Its CA certificate, as PEM.

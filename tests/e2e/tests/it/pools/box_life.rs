@@ -1,47 +1,20 @@
-//! A real kubeadm joins and resets a real node. It runs only on that node, which has its own `/etc`, `/usr` and
-//! `/var/lib`.
+//! A real kubeadm joins and resets a machine.
 
-use e2e::{ControlPlane, RealNode, contains, wait_for};
+use e2e::{Machine, contains, wait_for};
 use serde_json::{Value, json};
 
+use super::machine::{Cloud, await_success, boot, enter};
 use super::nodes::condition;
-use super::{LIMIT, Site, pool};
+use super::{LIMIT, Site};
 
-const TESTS: &str = env!("CARGO_MANIFEST_DIR");
-
-fn run(node: &RealNode, line: &str) -> Result<String, String> {
-    node.shell(&format!(
-        "set -e; PATH=/usr/local/bin:$PATH; cd '{}'; {line}",
-        node.folder().display()
-    ))
-}
-
-fn start_services(node: &RealNode) {
-    run(
-        node,
-        &format!("bash '{TESTS}/../realkube/box.sh' \"$PWD\" \"$PWD/../../bin\""),
+/// Lists the machine's files, without those of its container runtime and of systemd, and its services and containers.
+fn state(machine: &Machine) -> String {
+    machine.run(
+        "find /etc /usr/local /var/lib -regex '/var/lib/\\(containerd\\|cni\\|systemd\\)' -prune \
+           -o -printf '%p %m %U\\n' -type f -exec cksum {} ';' | sort
+        systemctl list-units --state=active,activating --no-legend 'kubelet*' 'tombolo*'
+        ctr -n k8s.io containers ls -q",
     )
-    .unwrap();
-}
-
-/// Lists the node's files, without those of its container runtime, and its services and containers.
-fn state(node: &RealNode) -> String {
-    let line = "find overlay lib '(' -name containerd -o -name cni ')' -prune -o -printf '%p %m %U\\n' -type f -exec cksum {} ';' | sort
-        systemctl is-active kubelet || systemctl is-active tombolo-edge || ctr -n k8s.io containers ls -q";
-    run(node, line).unwrap()
-}
-
-/// Prepares the cluster as `kubeadm init` does, and returns the arguments of the `kubeadm join` that it prints.
-fn join_arguments(node: &RealNode, plane: &ControlPlane) -> String {
-    let line = format!(
-        "admin=--kubeconfig='{}'
-        for phase in bootstrap-token 'upload-config all'; do
-          kubeadm init phase $phase \"$admin\" --config '{TESTS}/data/kubeadm.yaml' >&2
-        done
-        kubeadm token create \"$admin\" --print-join-command",
-        plane.kubeconfig().display()
-    );
-    run(node, &line).unwrap().trim().replace("kubeadm join ", "")
 }
 
 /// Checks the guide's policy: with it, the node can neither register again nor renew its certificate.
@@ -76,41 +49,22 @@ fn block_stolen_node(site: &Site) {
 #[test]
 fn kubeadm_joins_a_node_that_reboots_offline_and_is_reset() {
     let test = "pools::box_life::kubeadm_joins_a_node_that_reboots_offline_and_is_reset";
-    let Some(network) = e2e::Site::enter(test, &[]) else {
+    let Some(network) = enter(test, &[]) else {
         return;
     };
-    let plane = ControlPlane::start(&network.bench, "box", "api kcm");
-    let mut node = RealNode::boot(
-        &network,
-        &plane,
-        "box",
-        1,
-        &[("KUBELET", "none"), ("PROXY_KUBECONFIG", "none")],
-    );
-    start_services(&node);
-    let arguments = join_arguments(&node, &plane);
-    let secret = &arguments.split_once("--token ").unwrap().1[7..23];
-    let site = Site::install(network.bench.clone(), plane);
-    let _pools = site.start("pools", &["--controllers=-nodelifecycle,*"]);
-    site.apply(&pool(
-        "v1beta2",
-        "site",
-        json!({"annotations": {"node.openyurt.io/autonomy-duration": "1h"}}),
-    ));
-    // SystemVerification depends on this machine's kernel.
-    let setup = format!(
-        "strip -o /usr/local/bin/tombolo '{}'
-        echo exec tombolo join --edge {arguments} --nodepool-name site --node-name box --node-labels shelf=3 \
-          --ignore-preflight-errors SystemVerification '\"$@\"' >join
-        mkdir -p /etc/kubernetes/manifests /etc/kubernetes/pki /var/lib/kubelet /var/lib/etcd
+    let cloud = Cloud::start(&network, "cloud");
+    cloud.add_pool("site", json!({}));
+    let (site, machine) = (&cloud.site, boot(&network, "machine", 1));
+    let join = cloud.join_command(&machine, "site") + " --node-name box --node-labels shelf=3";
+    let secret = &join.split_once("--token' '").unwrap().1[7..23];
+    machine.run(
+        "mkdir -p /etc/kubernetes/pki /var/lib/kubelet /var/lib/etcd
         echo data >/var/lib/etcd/unrelated",
-        network.bench.binary.display()
     );
-    run(&node, &setup).unwrap();
-    let unpacked = state(&node);
+    let unpacked = state(&machine);
 
-    run(&node, "echo {} >/var/lib/kubelet/config.json").unwrap();
-    let before = state(&node);
+    machine.run("echo {} >/var/lib/kubelet/config.json");
+    let before = state(&machine);
     for (flags, cause) in [
         ("--cri-socket unix:///run/missing.sock", "container runtime"),
         (
@@ -126,16 +80,17 @@ fn kubeadm_joins_a_node_that_reboots_offline_and_is_reset() {
             "error: interrupted",
         ),
     ] {
-        let error = run(&node, &format!("sh join {flags}")).unwrap_err();
+        let error = machine.try_run(&format!("{join} {flags}")).unwrap_err();
         contains(&error, &[cause]);
         assert!(!error.contains(secret), "{error}");
-        assert_eq!(state(&node), before, "{error}");
+        assert_eq!(state(&machine), before, "{error}");
         site.kubectl.run("delete node box --ignore-not-found");
     }
 
-    let output = run(&node, "sh join --timeout 2m").unwrap();
+    let output = machine.run(&format!("{join} --timeout 2m"));
     contains(&output, &["Node \"box\" is an edge node of pool \"site\""]);
-    run(&node, &format!("! grep -rI {secret} overlay lib log")).unwrap();
+    let leaks = format!("grep -rlI {secret} /etc /var /tmp /root; journalctl | grep {secret}");
+    assert_eq!(machine.try_run(&format!("set +e; {leaks}")), Err(String::new()));
     site.await_object("node box", |it| it["metadata"]["labels"]["shelf"] == "3");
     site.kubectl
         .run("create configmap till --from-literal=index.html=open");
@@ -150,23 +105,21 @@ fn kubeadm_joins_a_node_that_reboots_offline_and_is_reset() {
         },
     }));
     site.await_object("pod till", |it| condition(it, "Ready")["status"] == "True");
-    wait_for("the node is ready for an outage", LIMIT, || {
-        run(&node, "tombolo edge check")
-    });
+    await_success(
+        &machine,
+        "the node is ready for an outage",
+        "tombolo-node edge check",
+    );
     assert_eq!(site.kubectl.run("get jobs -A -o name"), "");
 
-    node.cut();
-    node.power_off();
-    node.power_on();
-    start_services(&node);
-    let page = wait_for("the pod returns", LIMIT, || {
-        run(&node, &format!("curl -fsS -m 5 {}", node.ip()))
-    });
+    machine.cut();
+    machine.power_cycle();
+    let page = await_success(&machine, "the pod returns", "curl -fsS -m 5 10.77.0.101");
     assert_eq!(page, "open");
 
     site.kubectl.run("delete node box");
-    let output = run(&node, "tombolo leave --edge --reset").unwrap();
-    run(&node, "systemctl disable kubelet").unwrap();
-    assert_eq!(state(&node), unpacked, "{output}");
-    block_stolen_node(&site);
+    let output = machine.run("tombolo-node leave --edge --reset");
+    machine.run("systemctl disable kubelet");
+    assert_eq!(state(&machine), unpacked, "{output}");
+    block_stolen_node(site);
 }

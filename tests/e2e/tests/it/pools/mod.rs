@@ -3,11 +3,14 @@
 mod box_life;
 mod devices;
 mod machine;
+mod networks;
 mod node_pools;
 mod nodes;
+mod offline_check;
 mod raven_proxy;
 mod real_nodes;
 pub(crate) mod regions;
+mod shop;
 mod traffic;
 mod upgrades;
 mod workloads;

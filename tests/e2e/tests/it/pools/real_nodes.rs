@@ -1,15 +1,22 @@
-//! `pools` and `edge` together on two real nodes. The host steps work on a temporary tree.
+//! `pools` and `edge` together on two machines, one of them converted by command and the other by label.
 
-use std::fs;
-
-use e2e::{ControlPlane, RealNode, contains, wait_for};
+use e2e::{ControlPlane, Machine, contains, wait_for};
 use serde_json::{Value, json};
 
-use super::machine::{API_FLAGS, Machine};
+use super::machine::{Cloud, boot, prepare};
 use super::nodes::condition;
-use super::{LIMIT, Site, pool};
+use super::{LIMIT, Site};
 
 const DURATION: &str = "node.openyurt.io/autonomy-duration";
+
+/// Lists the files that a conversion may change.
+fn files(machine: &Machine) -> String {
+    machine.run(
+        "find /etc /usr/local /var/lib /var/lib/kubelet/kubeadm-flags.env \
+           -regex '/var/lib/\\(containerd\\|cni\\|systemd\\|kubelet\\)\\|/etc/kubernetes/manifests' -prune \
+           -o -type f -exec cksum {} + | sort -k3",
+    )
+}
 
 /// Changes the pool label of node `b`, and waits for the conversion Job.
 fn label(site: &Site, change: &str, reason: &str) {
@@ -27,13 +34,13 @@ fn upgrade_over_the_air(site: &Site, machine: &Machine) {
         json!({"containers": [container], "terminationGracePeriodSeconds": 1})
     };
     let object = |version, kind, spec| json!({"apiVersion": version, "kind": kind, "metadata": {"name": "sensor", "namespace": "default"}, "spec": spec});
-    let manifest = machine.node.folder().join("static-pods/sensor.yaml");
-    fs::write(manifest, object("v1", "Pod", spec("1000")).to_string()).unwrap();
+    let pod = object("v1", "Pod", spec("1000"));
+    machine.run(&format!("echo '{pod}' >/etc/kubernetes/manifests/sensor.yaml"));
     let set = json!({"staticPodManifest": "sensor", "upgradeStrategy": {"type": "OTA"}, "template": {"spec": spec("2000")}});
     site.apply(&object("apps.openyurt.io/v1alpha1", "YurtStaticSet", set));
     let post = "curl -s -X POST 127.0.0.1:10267/openyurt.io/v1/namespaces/default/pods/sensor-a/upgrade";
     wait_for("the upgrade starts", LIMIT, || {
-        let answer = machine.node.shell(post)?;
+        let answer = machine.try_run(post)?;
         (answer.trim() == "Start updating pod default/sensor-a")
             .then_some(())
             .ok_or(answer)
@@ -67,51 +74,48 @@ pub(super) fn ready_container(site: &Site, pod: &str) -> Value {
 fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     let test = "pools::real_nodes::converted_nodes_keep_their_pods_through_an_outage_and_are_reverted";
     let kcm = "--node-monitor-grace-period=30s --node-monitor-period=1s --node-eviction-rate=10";
+    if !Machine::is_supported() {
+        return;
+    }
     let Some(network) = e2e::Site::enter_with_image(test, &[("KCM_FLAGS", kcm)]) else {
         return;
     };
-    let plane = ControlPlane::start_with(&network.bench, "pools", "api kcm kwok", API_FLAGS);
-    let boot = |name, index| RealNode::boot(&network, &plane, name, index, &[("PROXY_KUBECONFIG", "none")]);
+    prepare(&network);
+    let plane = ControlPlane::start(&network.bench, "cloud", "api kcm kwok");
     // Only b is converted by label. Importing the image takes a while.
-    let b = boot("b", 2);
-    fs::remove_file(network.folder.join("images/tombolo.tar")).unwrap();
-    let nodes = [boot("a", 1), b];
+    let b = boot(&network, "b", 2);
+    std::fs::remove_file(network.folder.join("images/tombolo.tar")).unwrap();
+    let machines = [boot(&network, "a", 1), b];
     // While no node at all is ready, Kubernetes evicts nothing anyway.
     plane.add_nodes(1);
-    let site = Site::install(network.bench.clone(), plane);
-    let machines = nodes.map(|node| Machine::new(node, &site));
-    // Before the controller runs, so that no Job can get this machine's `/`.
-    machines[1].confine_jobs(&site);
-    let _pools = site.start("pools", &["--controllers=-nodelifecycle,*"]);
-    let annotations = json!({DURATION: "1h"});
-    site.apply(&pool(
-        "v1beta2",
+    let cloud = Cloud::on(&network, "cloud", plane);
+    let site = &cloud.site;
+    cloud.add_pool(
         "site",
-        json!({"enableLeaderElection": true, "interConnectivity": true, "annotations": annotations}),
-    ));
+        json!({"enableLeaderElection": true, "interConnectivity": true}),
+    );
     site.kubectl.run("create service clusterip till --tcp=80");
 
-    let before = machines.each_ref().map(Machine::files);
-    for name in ["a", "b"] {
-        site.await_object(&format!("node {name}"), |it| {
-            condition(it, "Ready")["status"] == "True"
-        });
-    }
-    machines[0].tombolo("join --nodepool-name=site");
-    label(&site, "=site", "Converted");
+    machines.iter().for_each(|machine| cloud.kubeadm_join(machine));
+    let before = machines.each_ref().map(files);
+    machines[0].run("tombolo-node join --edge --nodepool-name=site");
+    label(site, "=site", "Converted");
     for (machine, name) in machines.iter().zip(["a", "b"]) {
-        contains(&machine.kubelet_command(), &["var/lib/openyurt/kubelet.conf"]);
+        contains(
+            &machine.run("pgrep --list-full --exact kubelet"),
+            &["var/lib/openyurt/kubelet.conf"],
+        );
         site.await_object(&format!("node {name}"), |it| {
             it["metadata"]["annotations"][DURATION] == "1h"
         });
     }
-    upgrade_over_the_air(&site, &machines[0]);
-    let containers = ["a", "b"].map(|name| run_pod(&site, name, name));
+    upgrade_over_the_air(site, &machines[0]);
+    let containers = ["a", "b"].map(|name| run_pod(site, name, name));
     let pool = site.await_object("np site", |it| it["status"]["leaderNum"] == 1);
     let leader = pool["status"]["leaderEndpoints"][0]["nodeName"].as_str().unwrap();
     for machine in &machines {
         wait_for("the proxy knows the leader", LIMIT, || {
-            let status = machine.status()?;
+            let status = machine.try_run("tombolo-node edge status")?;
             let names_leader = |line: &str| {
                 line.to_lowercase().contains("leader") && line.split_whitespace().any(|word| word == leader)
             };
@@ -119,7 +123,7 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
         });
     }
 
-    machines.iter().for_each(|machine| machine.node.cut());
+    machines.iter().for_each(Machine::cut);
     for name in ["a", "b"] {
         site.await_object(&format!("node {name}"), |it| {
             it["spec"]["taints"].to_string().contains("NoExecute")
@@ -146,10 +150,13 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
             "{slices}"
         );
     }
-    contains(&machines[0].status().unwrap().to_lowercase(), &["offline"]);
+    contains(
+        &machines[0].run("tombolo-node edge status").to_lowercase(),
+        &["offline"],
+    );
 
-    machines.iter().for_each(|machine| machine.node.restore());
-    assert_eq!(["a", "b"].map(|name| ready_container(&site, name)), containers);
+    machines.iter().for_each(Machine::restore);
+    assert_eq!(["a", "b"].map(|name| ready_container(site, name)), containers);
 
     for name in ["a", "b"] {
         site.await_object(&format!("node {name}"), |it| {
@@ -159,13 +166,16 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     site.await_object("pod b", |it| {
         it["spec"]["tolerations"][0]["tolerationSeconds"] == 7 * 86_400
     });
-    machines[0].tombolo("leave");
-    label(&site, "-", "Reverted");
-    assert_eq!(machines.each_ref().map(Machine::files), before);
+    machines[0].run("tombolo-node leave --edge --keep-containers");
+    label(site, "-", "Reverted");
+    assert_eq!(machines.each_ref().map(files), before);
     for name in ["a", "b"] {
         let labels = site.kubectl.json(&format!("node {name}")).unwrap()["metadata"]["labels"].to_string();
         assert!(!labels.contains("openyurt.io"), "{labels}");
     }
-    run_pod(&site, "afterwards", "a");
-    assert_eq!(ready_container(&site, "a"), containers[0]);
+    run_pod(site, "afterwards", "a");
+    assert_eq!(ready_container(site, "a"), containers[0]);
+    site.await_object("pod b", |it| {
+        it["status"]["containerStatuses"][0]["restartCount"] == 1
+    });
 }

@@ -1,15 +1,15 @@
-//! `edge upgrade` on two real nodes that the previous release has converted, under this release's controllers.
+//! `edge upgrade` on two machines that the previous release has converted, under this release's controllers.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use e2e::{ControlPlane, IMAGE, RealNode, contains, tombolo, wait_for};
+use e2e::{IMAGE, Machine, contains, tombolo, wait_for};
 use serde_json::json;
 
-use super::machine::{API_FLAGS, Machine};
+use super::machine::{Cloud, await_success, boot, enter};
 use super::nodes::condition;
 use super::real_nodes::{ready_container, run_pod};
-use super::{LIMIT, Site, pool};
+use super::{LIMIT, Site};
 
 const NODES: [&str; 2] = ["a", "b"];
 
@@ -21,11 +21,12 @@ done
 strip -o new/$program "$0"; strip -o old/$program "$1"
 script() { printf '#!/bin/sh\ncase $* in *--version) exit; esac\n%s\n' "$2" >$1/$program; chmod +x $1/$program; }
 script crashing 'exit 101'
-script disconnected "exec $0 \"\$@\" --server-addr=https://127.0.0.1:1"
+script disconnected "exec /mnt/site/new/$program \"\$@\" --server-addr=https://127.0.0.1:1"
 "#;
 
-fn program(network: &e2e::Site, image: &str) -> PathBuf {
-    network.folder.join(image).join("usr/local/bin/tombolo")
+/// Returns the path of an image's program, as the machines see it.
+fn program(image: &str) -> String {
+    format!("/mnt/site/{image}/usr/local/bin/tombolo")
 }
 
 fn add_images(network: &e2e::Site, previous: &Path) {
@@ -58,17 +59,19 @@ fn upgrade(site: &Site, image: &str, flags: &[&str]) -> Result<String, String> {
     }
 }
 
-fn in_tree(machine: &Machine, line: &str) -> Result<String, String> {
-    machine
-        .node
-        .shell(&format!("cd {}/root && {line}", machine.node.folder().display()))
+/// Returns a script that succeeds if the proxy runs the program of an image.
+fn runs(image: &str) -> String {
+    format!(
+        "cmp /proc/$(systemctl show -P MainPID tombolo-edge)/exe {}",
+        program(image)
+    )
 }
 
-fn runs(machine: &Machine, program: &Path) -> Result<String, String> {
-    in_tree(
-        machine,
-        &format!("cmp /proc/$(cat /run/edge.pid)/exe {}", program.display()),
-    )
+fn convert_with_previous_release(machine: &Machine, lease: &str) {
+    machine.run(&format!(
+        "{} join --edge --nodepool-name=site --edge-arg=--offline-leases=default/{lease}",
+        program("old")
+    ));
 }
 
 #[test]
@@ -79,46 +82,34 @@ fn proxies_survive_bad_images_and_go_to_this_release_and_back() {
         );
     };
     let test = "pools::upgrades::proxies_survive_bad_images_and_go_to_this_release_and_back";
-    let Some(network) = e2e::Site::enter(test, &[]) else {
+    let Some(network) = enter(test, &[]) else {
         return;
     };
     add_images(&network, previous.as_ref());
-    let plane = ControlPlane::start_with(&network.bench, "pools", "api kcm", API_FLAGS);
-    let nodes = [("a", 1), ("b", 2)]
-        .map(|(name, index)| RealNode::boot(&network, &plane, name, index, &[("PROXY_KUBECONFIG", "none")]));
-    let site = Site::install(network.bench.clone(), plane);
-    let mut machines = nodes.map(|node| Machine::new(node, &site));
-    // Before the controller runs, so that no Job can get this machine's `/`.
-    machines.iter().for_each(|machine| machine.confine_jobs(&site));
-    let _pools = site.start("pools", &["--controllers=-nodelifecycle,*"]);
-    let annotations = json!({"node.openyurt.io/autonomy-duration": "1h"});
-    site.apply(&pool(
-        "v1beta2",
+    let cloud = Cloud::start(&network, "cloud");
+    let site = &cloud.site;
+    cloud.add_pool(
         "site",
-        json!({"enableLeaderElection": true, "interConnectivity": true, "annotations": annotations}),
-    ));
-    for (machine, name) in machines.iter_mut().zip(NODES) {
-        site.await_object(&format!("node {name}"), |it| {
-            condition(it, "Ready")["status"] == "True"
-        });
-        machine
-            .node
-            .shell(&format!("ctr -n k8s.io images tag localhost/new:1 {IMAGE}"))
-            .unwrap();
-        machine.program = program(&network, "old");
-        machine.tombolo("join --nodepool-name=site --edge-arg=--offline-leases=default/till");
+        json!({"enableLeaderElection": true, "interConnectivity": true}),
+    );
+    let machines = [("a", 1), ("b", 2)].map(|(name, index)| boot(&network, name, index));
+    for machine in &machines {
+        cloud.kubeadm_join(machine);
+        machine.run(&format!("ctr -n k8s.io images tag localhost/new:1 {IMAGE}"));
+        convert_with_previous_release(machine, "till");
     }
-    let containers = NODES.map(|name| run_pod(&site, name, name));
-    let flags_and_kubelet =
-        |machine| in_tree(machine, "cat /proc/$(cat /run/edge.pid)/cmdline /run/kubelet.pid").unwrap();
+    let containers = NODES.map(|name| run_pod(site, name, name));
+    let flags_and_kubelet = |machine: &Machine| {
+        machine.run("cat /proc/$(systemctl show -P MainPID tombolo-edge)/cmdline; pgrep --exact kubelet")
+    };
     let before = machines.each_ref().map(flags_and_kubelet);
     // Nothing reads this again while the node is online, so only a mirror that was kept has it.
     let read = "curl -sSf -m 5 -A kubelet 127.0.0.1:10261/api/v1/namespaces/kube-system/configmaps/read-once";
     site.kubectl.run("create configmap read-once -n kube-system");
-    in_tree(&machines[0], read).unwrap();
+    machines[0].run(read);
 
     contains(
-        &upgrade(&site, "new", &["--pool=nowhere"]).unwrap_err(),
+        &upgrade(site, "new", &["--pool=nowhere"]).unwrap_err(),
         &["no such NodePool"],
     );
     for (image, cause) in [
@@ -126,55 +117,52 @@ fn proxies_survive_bad_images_and_go_to_this_release_and_back() {
         ("crashing", "rolled back: it was not ready"),
         ("disconnected", "rolled back: it did not reach the API server"),
     ] {
-        let output = upgrade(&site, image, &["--wait", "--rollback-after=12s"]).unwrap_err();
+        let output = upgrade(site, image, &["--wait", "--rollback-after=12s"]).unwrap_err();
         contains(
             &output,
             &["UpgradeFailed: 0 of 2 nodes upgraded; node a: ", cause],
         );
-        runs(&machines[0], &program(&network, "old")).unwrap();
+        machines[0].run(&runs("old"));
     }
     for image in ["new", "old"] {
-        let output = upgrade(&site, image, &["--wait", "--pool=site"]).unwrap();
+        let output = upgrade(site, image, &["--wait", "--pool=site"]).unwrap();
         contains(
             &output,
             &["upgrading: b", "site: Upgraded: 2 of 2 nodes upgraded"],
         );
         for machine in &machines {
-            runs(machine, &program(&network, image)).unwrap();
+            machine.run(&runs(image));
         }
         assert_eq!(machines.each_ref().map(flags_and_kubelet), before);
-        assert_eq!(NODES.map(|name| ready_container(&site, name)), containers);
+        assert_eq!(NODES.map(|name| ready_container(site, name)), containers);
     }
 
     // The link and the power fail while a broken program is installed.
-    upgrade(&site, "crashing", &["--rollback-after=1h"]).unwrap();
-    let [machine, _] = &mut machines;
-    let is_broken = format!(
-        "cmp usr/local/bin/tombolo-edge {}",
-        program(&network, "crashing").display()
-    );
-    wait_for("the program is replaced", LIMIT, || in_tree(machine, &is_broken));
-    machine.node.cut();
+    upgrade(site, "crashing", &["--rollback-after=1h"]).unwrap();
+    let machine = &machines[0];
+    let is_broken = format!("cmp /usr/local/bin/tombolo-edge {}", program("crashing"));
+    await_success(machine, "the program is replaced", &is_broken);
+    machine.cut();
     machine.power_cycle();
-    wait_for("the rollback", LIMIT, || runs(machine, &program(&network, "old")));
-    wait_for("the mirror answers", LIMIT, || in_tree(machine, read));
-    wait_for("the pod starts offline", LIMIT, || {
-        in_tree(machine, "test -e /var/log/pods/default_a_*/c/1.log")
-    });
+    await_success(machine, "the rollback", &runs("old"));
+    await_success(machine, "the mirror answers", read);
+    await_success(
+        machine,
+        "the pod starts offline",
+        "pgrep --full --exact 'sleep 3600'",
+    );
 
-    upgrade(&site, "new", &[]).unwrap();
+    upgrade(site, "new", &[]).unwrap();
     site.await_object("np site", |it| {
         condition(it, "ProxyUpgraded")["reason"] == "NodesOffline"
     });
-    machine.node.restore();
+    machine.restore();
     site.await_object("np site", |it| condition(it, "ProxyUpgraded")["status"] == "True");
-    runs(machine, &program(&network, "new")).unwrap();
+    machine.run(&runs("new"));
 
     // The previous release installs itself again, and only its report tells the cluster.
-    machine.tombolo("join --nodepool-name=site --edge-arg=--offline-leases=default/other");
-    runs(machine, &program(&network, "old")).unwrap();
-    wait_for("the pool's image returns", LIMIT, || {
-        runs(machine, &program(&network, "new"))
-    });
+    convert_with_previous_release(machine, "other");
+    machine.run(&runs("old"));
+    await_success(machine, "the pool's image returns", &runs("new"));
     site.await_object("np site", |it| condition(it, "ProxyUpgraded")["status"] == "True");
 }
