@@ -1,6 +1,6 @@
 //! Decides on which nodes a [pre-pull](fleet_api::pre_pull) runs, with which pods, and how far it has come. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use builtin_kinds::image_pull::{self, Progress, select};
@@ -57,23 +57,42 @@ pub(crate) fn targets<'a>(
     }
 }
 
-/// The nodes that are pulling, by site.
+/// The nodes that are pulling.
 #[derive(Debug, Default)]
-pub(crate) struct Slots(BTreeMap<String, BTreeSet<String>>);
+pub(crate) struct Slots(Vec<Slot>);
+
+#[derive(Debug)]
+struct Slot {
+    site: String,
+    node: String,
+    /// The only request that it limits. One whose registry fails must not hold up other applications.
+    only_for: Option<String>,
+}
+
+fn site_of(node: &Value) -> &str {
+    meta::label(node, POOL_LABEL).unwrap_or_default()
+}
 
 impl Slots {
-    fn of_site(&mut self, node: &Value) -> &mut BTreeSet<String> {
-        let site = meta::label(node, POOL_LABEL).unwrap_or_default();
-        self.0.entry(site.to_owned()).or_default()
-    }
-
-    pub(crate) fn has_room(&mut self, node: &Value) -> bool {
-        let busy = self.of_site(node);
+    pub(crate) fn has_room(&self, node: &Value, request: &str) -> bool {
+        let limits =
+            |it: &&Slot| it.site == site_of(node) && it.only_for.as_ref().is_none_or(|it| it == request);
+        let busy = BTreeSet::from_iter(self.0.iter().filter(limits).map(|it| &*it.node));
         busy.len() < NODES_PER_SITE || busy.contains(meta::name(node))
     }
 
-    pub(crate) fn take(&mut self, node: &Value) {
-        self.of_site(node).insert(meta::name(node).to_owned());
+    /// Counts a request's pod on a node, if it is pulling.
+    pub(crate) fn add(&mut self, node: &Value, request: &str, progress: &Progress) {
+        let only_for = match progress {
+            Progress::Pulling(None) => None,
+            Progress::Pulling(Some(_)) | Progress::Missing(_) => Some(request.to_owned()),
+            Progress::Pulled | Progress::Rejected(_) => return,
+        };
+        self.0.extend(is_ready(node).then(|| Slot {
+            site: site_of(node).to_owned(),
+            node: meta::name(node).to_owned(),
+            only_for,
+        }));
     }
 }
 
@@ -195,13 +214,23 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_of_a_site_pull_at_once() {
-        let (mut slots, nodes) = (Slots::default(), nodes());
-        nodes[..2].iter().for_each(|it| slots.take(it));
-        assert_eq!(
-            Vec::from_iter(nodes.iter().map(|it| slots.has_room(it))),
-            [true, true, false, true]
-        );
+    fn two_nodes_of_a_site_pull_at_once_and_a_failing_pull_holds_up_no_other() {
+        let nodes = nodes();
+        for (progress, request, expected) in [
+            (Progress::Pulling(None), "other", "abd"),
+            (Progress::Pulling(Some("timeout".to_owned())), "own", "abd"),
+            (Progress::Pulling(Some("timeout".to_owned())), "other", "abcd"),
+            (Progress::Pulled, "own", "abcd"),
+        ] {
+            let mut slots = Slots::default();
+            nodes[..2].iter().for_each(|it| slots.add(it, "own", &progress));
+            let free = nodes.iter().filter(|it| slots.has_room(it, request));
+            assert_eq!(
+                String::from_iter(free.map(|it| meta::name(it))),
+                expected,
+                "{progress:?}"
+            );
+        }
     }
 
     #[test]

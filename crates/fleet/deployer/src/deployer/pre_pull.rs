@@ -25,6 +25,7 @@ use super::{Deployer, Mode};
 use crate::pre_pull::{self, Slots};
 use crate::{account, team};
 
+const NAME_PREFIX: &str = "pre-pull-";
 /// The delay before a request that has failed, or was refused, is repeated.
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
 
@@ -53,6 +54,10 @@ impl Task {
         self.status
             .as_ref()
             .is_some_and(|it| it.phase == PrePullPhase::Pulled)
+    }
+
+    fn owns(&self, object: &Value) -> bool {
+        meta::name(object).starts_with(&self.prefix)
     }
 
     fn name_for(&self, workload: usize, subject: &str) -> String {
@@ -128,9 +133,9 @@ impl Deployer {
             let pods = watches.pods.list();
             for pod in &pods {
                 let node = watches.nodes.get(None, text(&pod["spec"]["nodeName"]));
-                let is_pulling = matches!(image_pull::progress(pod), Progress::Pulling(_));
-                if let Some(node) = node.filter(|it| is_pulling && pre_pull::is_ready(it)) {
-                    slots.take(&node);
+                let task = state.tasks.values().find(|it| it.owns(pod));
+                if let Some((node, task)) = node.zip(task) {
+                    slots.add(&node, &task.prefix, &image_pull::progress(pod));
                 }
             }
             for description in &descriptions {
@@ -175,7 +180,7 @@ impl Deployer {
                     .next();
                 let status = serde_json::from_value::<PrePullStatus>(reported.clone()).ok();
                 let new = || Task {
-                    prefix: format!("pre-pull-{}-", hash(&format!("{key}/{digest}"))),
+                    prefix: format!("{NAME_PREFIX}{}-", hash(&format!("{key}/{digest}"))),
                     status: status.filter(|it| it.request == digest),
                     digest,
                     request,
@@ -247,10 +252,11 @@ impl Deployer {
                     (Some(missing), Some(Progress::Pulling(Some(_)))) => missing,
                     (_, Some(progress)) => progress,
                     (_, None) => {
-                        if let Some(prepared) = prepared.filter(|_| refusal.is_none() && slots.has_room(node))
+                        if let Some(prepared) =
+                            prepared.filter(|_| refusal.is_none() && slots.has_room(node, &task.prefix))
                         {
                             match self.create_pod(prepared, &name, meta::name(node)).await {
-                                Ok(()) => slots.take(node),
+                                Ok(()) => slots.add(node, &task.prefix, &Progress::Pulling(None)),
                                 Err(error) => refusal = Some(refused(&Chain(&error).to_string())),
                             }
                         }
@@ -414,8 +420,7 @@ impl Deployer {
             };
             for object in &found {
                 let mut unfinished = state.tasks.values().filter(|it| !it.is_finished());
-                let name = meta::name(object);
-                if name.starts_with("pre-pull-") && !unfinished.any(|it| name.starts_with(&it.prefix)) {
+                if meta::name(object).starts_with(NAME_PREFIX) && !unfinished.any(|it| it.owns(object)) {
                     self.delete_own(resource, object).await?;
                 }
             }
