@@ -1,7 +1,8 @@
 //! The scenario of going back under faults: rollbacks by a Rollout, undos, reverts, and uninstalls that fail and are reverted.
 //!
 //! One application has claims, a Deployment and a `before` Job, and each release of it has a serial number. The other has a
-//! chart with a claim. The seed decides whether the first has a Rollout, and whether both retain their data.
+//! chart with a claim. The seed decides whether the first has a Rollout, whether that pulls images in advance, and whether both
+//! retain their data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -44,6 +45,7 @@ const RETENTION: Duration = Duration::from_mins(3);
 enum Flaw {
     Pods,
     Migration,
+    Image,
 }
 
 /// The files of the first application.
@@ -61,19 +63,22 @@ impl Release {
         let metadata =
             |name| json!({"namespace": NAMESPACE, "name": name, "labels": {SERIAL: self.serial.to_string()}});
         workload["metadata"] = metadata(SHOP);
-        workload["spec"]["template"]["spec"]["containers"][0]["image"] =
-            json!(format!("shop:{}", self.serial));
+        workload["spec"]["template"]["spec"]["containers"][0]["image"] = match self.flaw {
+            Some(Flaw::Image) => json!(checks::MISSING_IMAGE),
+            Some(Flaw::Pods | Flaw::Migration) | None => json!(format!("shop:{}", self.serial)),
+        };
         let containers = json!([{"name": "main", "image": format!("migrate:{}", self.serial)}]);
         let mut job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata("migrate"),
             "spec": {"backoffLimit": 0, "template": {"spec": {"restartPolicy": "Never", "containers": containers}}}});
         meta::set_annotation(&mut job, RUN, "before");
-        if let Some(flaw) = self.flaw {
-            let (object, key, value) = match flaw {
-                Flaw::Pods => (&mut workload, "members.tombolo.io/fail", "NotReady"),
-                Flaw::Migration => (&mut job, "members.tombolo.io/exit-code", "1"),
-            };
-            meta::set_annotation(&mut object["spec"]["template"], key, value);
-        }
+        let annotate = |object: &mut Value, key, value| {
+            meta::set_annotation(&mut object["spec"]["template"], key, value)
+        };
+        match self.flaw {
+            Some(Flaw::Pods) => annotate(&mut workload, "members.tombolo.io/fail", "NotReady"),
+            Some(Flaw::Migration) => annotate(&mut job, "members.tombolo.io/exit-code", "1"),
+            Some(Flaw::Image) | None => false,
+        };
         let claims = self
             .claims
             .iter()
@@ -102,6 +107,8 @@ enum Step {
     Revert,
     /// The chart is dropped, its uninstall fails, and it is wanted again.
     FailUninstall,
+    /// A release whose image does not exist fails while it is pulled.
+    FailPull,
 }
 
 /// What the clusters must come to run.
@@ -118,6 +125,7 @@ struct GoingBack<'a> {
     run: Run<'a>,
     hub: Hub,
     has_rollout: bool,
+    pulls_first: bool,
     /// The healthy releases that have run everywhere, in that order.
     healthy: Vec<Release>,
     serial: usize,
@@ -133,6 +141,7 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace, limit: usize
         hub: Hub::from_client(run.admin.clone()),
         run,
         has_rollout: config.seed & 16 != 0,
+        pulls_first: config.seed & 16 != 0 && config.seed & 512 != 0,
         healthy: Vec::new(),
         serial: 0,
     };
@@ -145,6 +154,7 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace, limit: usize
         Step::Revert,
         Step::FailUninstall,
     ];
+    steps.extend(scenario.pulls_first.then_some(Step::FailPull));
     let mut order = SplitMix::named(config.seed, "steps");
     for _ in 0..limit.min(steps.len()) {
         let step = steps.remove(order.below(steps.len()));
@@ -218,7 +228,7 @@ fn unmet(world: &World, cluster: &str, goal: Goal<'_>) -> Vec<String> {
 impl GoingBack<'_> {
     async fn begin(&mut self, retains_data: bool) -> Result<(), String> {
         if self.has_rollout {
-            let spec = json!({"subscription": SHOP, "waves": [{"count": 1}]});
+            let spec = json!({"subscription": SHOP, "waves": [{"count": 1}], "prePull": self.pulls_first});
             let rollout = json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": {"name": SHOP}, "spec": spec});
             self.run.create(&ROLLOUTS, Some("default"), &rollout).await?;
         }
@@ -336,6 +346,7 @@ impl GoingBack<'_> {
             }
             Step::Undo => self.undo_to_missed(faults).await,
             Step::FailUninstall => self.fail_uninstall(faults).await,
+            Step::FailPull => self.fail_pull(faults).await,
         }
     }
 
@@ -367,6 +378,31 @@ impl GoingBack<'_> {
             self.healthy.push(first);
         }
         Ok(())
+    }
+
+    async fn fail_pull(&mut self, faults: JoinSet<()>) -> Result<(), String> {
+        let (running, release) = (self.running(), self.next(Some(Flaw::Image)));
+        self.expect_no_run(&running);
+        self.apply(&release).await?;
+        self.run.wait_for_faults(faults).await?;
+        self.run
+            .wait_until("the pull has failed", |run| {
+                Box::pin(async move {
+                    let rollout = run
+                        .admin
+                        .get(&ROLLOUTS, Some("default"), SHOP)
+                        .await
+                        .unwrap_or_default();
+                    let status = Rollout::view(&rollout).status();
+                    let has_failed = status
+                        .failures()
+                        .iter()
+                        .any(|it| it.reason().contains(checks::MISSING_IMAGE));
+                    Vec::from_iter((!has_failed).then(|| status.json().to_string()))
+                })
+            })
+            .await?;
+        self.converge(JoinSet::new(), Goal::Earlier(&running)).await
     }
 
     async fn fail_uninstall(&mut self, faults: JoinSet<()>) -> Result<(), String> {
@@ -458,8 +494,8 @@ impl GoingBack<'_> {
         self.run.trace.line("-", &format!("{release:?} is applied"));
         if self.has_rollout {
             // No fault may fail a healthy release.
-            let patch =
-                json!({"spec": {"progressDeadline": if release.flaw.is_some() { "20s" } else { "1h" }}});
+            let fails_late = matches!(release.flaw, Some(Flaw::Pods | Flaw::Migration));
+            let patch = json!({"spec": {"progressDeadline": if fails_late { "20s" } else { "1h" }}});
             self.run.patch(&ROLLOUTS, Some("default"), SHOP, &patch).await?;
         }
         self.apply_files(SHOP, NAMESPACE, release.files(), release.data())
@@ -552,6 +588,10 @@ impl GoingBack<'_> {
             let mut all = Vec::new();
             for cluster in self.run.goal.fleet.keys() {
                 all.extend(unmet(world, cluster, goal));
+                let pulls = world
+                    .objects_in(cluster)
+                    .filter(|it| meta::label(it.1, fleet_api::pre_pull::LABEL).is_some());
+                all.extend(pulls.map(|it| format!("{} is left in {cluster}", it.0)));
                 let store = [store_claim(), deployment(STORE, STORE)].into_iter();
                 all.extend(
                     store

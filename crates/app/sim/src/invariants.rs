@@ -19,6 +19,7 @@
 //! | Data that a newest revision has keeps its UID | [`going_back::keeps_the_newest_data`] |
 //! | Retained data is not deleted before its deadline | [`going_back::retains_data`] |
 //! | A revision's `before` Jobs precede its workloads, and going back does not repeat them | [`going_back::migrates_first`], [`going_back::migrates_once`] |
+//! | With `prePull`, an image that does not exist reaches no workload | [`going_back::pulls_first`] |
 //! | A referenced Payload exists, and is granted | [`payloads::referenced_payloads_exist`] |
 //! | Minimum availability holds | [`keeps_min_available`] |
 //!
@@ -56,12 +57,13 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 24] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 25] = [
     git::is_ready_only_with_its_commit,
     going_back::keeps_the_newest_data,
     going_back::retains_data,
     going_back::migrates_first,
     going_back::migrates_once,
+    going_back::pulls_first,
     payloads::referenced_payloads_exist,
     applications::is_ready_only_with_its_revision,
     applications::runs_own_content,

@@ -11,6 +11,8 @@ use crate::world::{CLAIMS, Change, DEPLOYMENTS, HUB, JOBS, World};
 
 /// The label with the serial number of the release that a Deployment or Job belongs to.
 pub(super) const SERIAL: &str = "serial";
+/// An image that simulated nodes cannot pull.
+pub(super) const MISSING_IMAGE: &str = "shop:missing";
 pub(super) const RETAIN_DATA: &str = "apps.tombolo.io/retain-data";
 pub(crate) const RETAINED_UNTIL: &str = "apps.tombolo.io/retained-until";
 
@@ -45,6 +47,13 @@ impl Past {
             *deadline = deadline.saturating_sub(millis.try_into().unwrap_or(0));
         }
     }
+}
+
+/// A release whose image does not exist reaches no Deployment. Only a Rollout with `prePull` gets such a release.
+pub(crate) fn pulls_first(_: &World, change: &Change<'_>) -> Option<String> {
+    let image = &change.new?["spec"]["template"]["spec"]["containers"][0]["image"];
+    (change.cluster != HUB && image == MISSING_IMAGE)
+        .then(|| format!("{} of {} has the image {image}", change.key, change.cluster))
 }
 
 pub(super) fn serial(object: &Value) -> Option<usize> {

@@ -96,6 +96,11 @@ fn neither_a_rollback_nor_a_reverted_uninstall_loses_data() {
 }
 
 #[test]
+fn a_missing_image_reaches_no_workload_and_no_pull_pod_stays() {
+    go_back(1557, ["FailPull", "Undo"]);
+}
+
+#[test]
 fn an_undo_skips_no_migration_and_retained_data_stays_until_its_deadline() {
     go_back(229, ["FailMigration", "Revert"]);
 }
