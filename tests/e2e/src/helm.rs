@@ -159,6 +159,8 @@ fn serve(mut stream: &TcpStream, root: &Path, downloads: &Mutex<Vec<String>>) ->
 /// Debian's `docker-registry`.
 #[derive(Debug)]
 pub struct Registry {
+    /// `HOST:PORT`.
+    pub address: String,
     /// `oci://127.0.0.1:PORT/charts`.
     pub url: String,
     /// The file with its CA, if it speaks TLS.
@@ -172,14 +174,21 @@ pub struct Registry {
 impl Registry {
     /// Starts one that speaks plain HTTP to everybody.
     pub fn public(bench: &Bench) -> Self {
-        Self::start(bench, |_, _| "--plain-http".to_owned())
+        Self::start(bench, "127.0.0.1", |_, _| "--plain-http".to_owned())
     }
 
     /// Starts one with a CA of its own, for [`USER`] alone.
     pub fn private(bench: &Bench) -> Self {
-        Self::start(bench, |folder, config| {
-            let line = "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=registry -addext subjectAltName=IP:127.0.0.1 \
-                        -addext basicConstraints=CA:FALSE -keyout tls.key -out ca.crt";
+        Self::private_at(bench, "127.0.0.1")
+    }
+
+    /// The same on another IPv4 address.
+    pub fn private_at(bench: &Bench, host: &str) -> Self {
+        Self::start(bench, host, |folder, config| {
+            let line = format!(
+                "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=registry -addext subjectAltName=IP:{host} \
+                 -addext basicConstraints=CA:FALSE -keyout tls.key -out ca.crt"
+            );
             run(Command::new("openssl")
                 .args(line.split_whitespace())
                 .current_dir(folder));
@@ -201,7 +210,11 @@ impl Registry {
         "renewed-word"
     }
 
-    fn start(bench: &Bench, configure: impl FnOnce(&Path, &mut serde_json::Value) -> String) -> Self {
+    fn start(
+        bench: &Bench,
+        host: &str,
+        configure: impl FnOnce(&Path, &mut serde_json::Value) -> String,
+    ) -> Self {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../realkube/unpack.sh");
         let program = run(Command::new("bash")
             .arg(script)
@@ -209,7 +222,7 @@ impl Registry {
             .arg("docker-registry"));
         let (folder, address) = (
             tempfile::tempdir().expect("a temporary folder"),
-            format!("127.0.0.1:{}", free_ports()),
+            format!("{host}:{}", free_ports()),
         );
         let storage = json!({"filesystem": {"rootdirectory": folder.path()}});
         let mut config = json!({"version": "0.1", "http": {"addr": address}, "storage": storage});
@@ -223,6 +236,7 @@ impl Registry {
         });
         Self {
             url: format!("oci://{address}/charts"),
+            address,
             ca: folder.path().join("ca.crt"),
             flags,
             _process: process,
@@ -248,11 +262,20 @@ pub struct Member {
 
 impl Member {
     /// Starts both, with flags for `up`, `join` and the agent, and waits until the member is ready.
-    pub fn start(bench: &Bench, name: &str, [hub_flags, join_flags, agent_flags]: [&[&str]; 3]) -> Self {
-        let mut hub = Up::start(bench, hub_flags);
-        hub.stay_here(hub_flags);
+    pub fn start(bench: &Bench, name: &str, flags: [&[&str]; 3]) -> Self {
         let plane = ControlPlane::start(bench, name, "api kcm scheduler kwok");
         plane.add_nodes(1);
+        Self::join(bench, plane, flags)
+    }
+
+    /// The same for a control plane that has its nodes.
+    pub fn join(
+        bench: &Bench,
+        plane: ControlPlane,
+        [hub_flags, join_flags, agent_flags]: [&[&str]; 3],
+    ) -> Self {
+        let mut hub = Up::start(bench, hub_flags);
+        hub.stay_here(hub_flags);
         let [join_flags, agent_flags]: [Vec<String>; 2] =
             [join_flags, agent_flags].map(|flags| flags.iter().map(|it| (*it).to_owned()).collect());
         let (agent, namespace) = join(&hub, &plane, &join_flags, &agent_flags);

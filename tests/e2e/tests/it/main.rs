@@ -26,6 +26,7 @@ mod mixed;
 mod overrides;
 mod placement;
 mod pools;
+mod pre_pull;
 mod programs;
 mod real_kubernetes;
 mod recovery;
