@@ -320,7 +320,7 @@ mod tests {
         let config = Kubelet::find(proc.path()).unwrap().config;
         assert_eq!(config["evictionHard"], json!({"nodefs.available": "1Gi"}));
         assert_eq!(config["imageGCHighThresholdPercent"], 70);
-        fs::remove_file(proc.path().join("20/root/k.yaml")).unwrap();
+        fs::remove_file(proc.path().join("20/root").join("k.yaml")).unwrap();
         assert!(Kubelet::find(proc.path()).err().unwrap().contains("/k.yaml"));
         fs::remove_file(proc.path().join("20/ns/net")).unwrap();
         assert!(
@@ -349,7 +349,10 @@ mod tests {
             ),
         ]);
         link(
-            &proc.path().join("20/root/etc/systemd/system/masked.service"),
+            &proc
+                .path()
+                .join("20/root")
+                .join("etc/systemd/system/masked.service"),
             Path::new("/dev/null"),
         )
         .unwrap();
