@@ -55,13 +55,15 @@ const IMPURE_TEXTS: [&str; 6] = [
 /// The crates that write delivered objects to members.
 const DELIVERING: [&str; 2] = ["crates/fleet/deployer/", "crates/fleet/helm/"];
 /// The files there that may send a DELETE.
-const DELETING: [&str; 4] = [
+const DELETING: [&str; 5] = [
     // With a permit, or after an admission that needs one.
     "crates/fleet/deployer/src/removal.rs",
     "crates/fleet/helm/src/gateway.rs",
     // Our own and Helm's records.
     "crates/fleet/deployer/src/deployer/job_records.rs",
     "crates/fleet/helm/src/history.rs",
+    // The pods and Secrets of a pre-pull, which no application has.
+    "crates/fleet/deployer/src/deployer/pre_pull.rs",
 ];
 /// Every DELETE has one of these.
 const DELETE_TEXTS: [&str; 2] = ["DeleteOptions", "DELETE"];

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 /// Files that read other JSON with the same field names, and what that is.
-const OTHER_JSON: [(&str, &str); 13] = [
+const OTHER_JSON: [(&str, &str); 14] = [
     ("crates/fleet/adoption/src/argocd/", "Argo CD's kinds"),
     ("crates/fleet/adoption/src/flux/", "Flux's kinds"),
     ("crates/app/cli/src/roots/hand_back.rs", "Flux's kinds"),
@@ -28,6 +28,10 @@ const OTHER_JSON: [(&str, &str); 13] = [
     (
         "crates/fleet/controllers/src/delivery/checks.rs",
         "the kinds of search, which the fleet may not import",
+    ),
+    (
+        "crates/fleet/distribution/src/render/pre_pull.rs",
+        "YurtAppSets, which the fleet may not import",
     ),
     (
         "crates/search/search/src/api/access.rs",
