@@ -81,15 +81,15 @@ const CONDITIONS: &[Condition] = &[
         name: "ca-changed",
         cause: change_ca,
         finding: "kube-proxy",
-        booted: "cat $(ls /var/log/pods/*/kube-proxy/*.log | tail -1) | grep -i 'failed to list'",
+        booted: "crictl logs $(crictl ps -q --name kube-proxy) 2>&1 | grep 'failed to list.*is not stored on this node'",
         ..PROBLEM
     },
     Condition {
         name: "ca-changed-and-pods-restarted",
         cause: |shop| {
             change_ca(shop);
-            let node = &shop.machine.name;
-            shop.kubectl(&format!("delete pods -A --field-selector=spec.nodeName={node}"));
+            let pods = format!("pods -A --field-selector=spec.nodeName={}", shop.machine.name);
+            shop.cloud.site.kubectl.run(&format!("delete {pods}"));
             shop.kubectl("rollout status deployment till --timeout=2m");
             shop.await_service();
         },
@@ -197,7 +197,7 @@ const CONDITIONS: &[Condition] = &[
     Condition {
         name: "late-address",
         cause: |shop| change(shop, "systemctl disable network"),
-        booted: "is_down network; logged 'Started kubelet$'; curl -fsS 127.0.0.1:10267/v1/healthz; systemctl start network",
+        booted: "is_down network; logged 'get ip address of node'; curl -fsS 127.0.0.1:10267/v1/healthz; systemctl start network",
         ..OK
     },
     Condition {
@@ -314,6 +314,10 @@ fn try_condition(shop: &mut Shop, condition: &Condition) {
     } else {
         shop.await_service();
         eprintln!("{}: the Service answers", condition.name);
+        // A failure that a working shop also shows would not prove that the Service stays down.
+        for other in CONDITIONS.iter().filter(|it| it.verdict == "problem") {
+            assert!(run(other.booted).is_err(), "it has the failure of {}", other.name);
+        }
     }
     assert_eq!(verdict, condition.verdict, "{findings}");
     contains(&findings, &[condition.finding]);

@@ -25,6 +25,7 @@ impl<'a> Shop<'a> {
     pub(super) fn open_with(cloud: &'a mut Cloud, machine: Machine, join: &str) -> Self {
         let (name, kubectl) = (&machine.name, &cloud.site.kubectl);
         cloud.add_pool(name, json!({}));
+        machine.run(join);
         let objects = include_str!("../../../data/shop.yaml").replace("NODE", name);
         kubectl.with_input("apply -f -", &objects);
         let addresses = kubectl.run(&format!(
@@ -35,7 +36,6 @@ impl<'a> Shop<'a> {
             format!("test \"$(curl -gsS -m 2 http://{address})\" = open\n")
         });
         let request = request.collect();
-        machine.run(join);
         let shop = Self {
             cloud,
             machine,
