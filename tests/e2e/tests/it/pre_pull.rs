@@ -75,18 +75,24 @@ fn shop(image: &str, account: &str) -> Vec<Value> {
     ]
 }
 
-/// A version that also brings the ServiceAccount with the pull secret, and a chart in a new namespace.
+/// A version that also brings the ServiceAccount with the pull secret, a chart in a new namespace, and a CronJob in one
+/// that demands a minimum of CPU.
 fn next_version(tag: &str, registry: &str, charts: &Charts) -> Vec<Value> {
     let login = json!({"auths": {registry: {"username": USER, "password": PASSWORD}}}).to_string();
     let metadata = json!({"namespace": "shop", "name": "puller"});
     let chart = json!({"repo": charts.url, "chart": "till", "version": "1.0.0", "targetNamespace": "till"});
     let chart = helm::object("HelmChart", "default", "till", &chart);
     let values = helm::values("", "till", &json!({"login": login, "registry": registry}));
+    let container =
+        json!({"name": "report", "image": "localhost/busybox:1", "resources": {"requests": {"cpu": "50m"}}});
+    let job = json!({"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}});
     let mut objects = shop(&format!("{registry}/web:{tag}"), "puller");
     objects.extend([
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata, "imagePullSecrets": [{"name": "puller"}]}),
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": "kubernetes.io/dockerconfigjson",
             "stringData": {".dockerconfigjson": login}}),
+        json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"namespace": "default", "name": "report"},
+            "spec": {"schedule": "@daily", "suspend": true, "jobTemplate": job}}),
         chart,
         serde_json::from_str(values.trim_start_matches("---")).unwrap(),
     ]);
@@ -148,6 +154,9 @@ fn images_arrive_before_the_window(test: &str, agent_flags: &[&str]) {
         let rollout = json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Rollout", "metadata": {"name": "shop"}, "spec": spec});
         admin.with_input("apply -f -", &rollout.to_string());
     };
+    let limits = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "minimum"},
+        "spec": {"limits": [{"type": "Container", "min": {"cpu": "50m"}}]}});
+    kubectl.with_input("-n default create -f -", &limits.to_string());
     apply(&member, shop("localhost/pause:1", "default"));
     admin.run("wait subscription shop --for=condition=Available --timeout=3m");
     set_window(shell(&site.folder, "date -u -d '12 hours' '+0 %-H * * *'").trim());

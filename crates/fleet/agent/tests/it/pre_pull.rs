@@ -52,7 +52,7 @@ async fn set_metadata(fixture: &Fixture, metadata: Value) {
 /// Requests an image for a DaemonSet, whose pull secret comes with it.
 async fn request(fixture: &Fixture, image: &str) {
     let login = json!({"type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": "{}"}});
-    let container = json!({"image": image, "resources": {"requests": {"cpu": "100m"}}});
+    let container = json!({"image": image});
     let request = Request {
         workloads: vec![Workload {
             object: Feed::from_object(&object("apps/v1", "DaemonSet", "web", json!({}))),
@@ -202,5 +202,14 @@ async fn a_pod_has_the_permissions_of_its_team_and_is_created_once_that_is_allow
     set_metadata(&fixture, json!({"labels": {teams::LABEL: null}})).await;
     await_report(&fixture, "Pulling", 0).await;
     assert_eq!(pulls(&fixture).await, "a=web:2");
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_image_name_that_no_pod_may_have_fails_the_pull() {
+    let (fixture, agent) = site("a").await;
+    request(&fixture, "web:2 ").await;
+    let message = await_report(&fixture, "Failed", 0).await;
+    assert!(message.contains("\"web:2 \""), "{message}");
     agent.stop().await;
 }

@@ -69,6 +69,12 @@ fn hash(text: &str) -> String {
     Digest::from_bytes(text.as_bytes()).hex()[..10].to_owned()
 }
 
+/// Returns whether the API server has refused a pod for the name of an image. It accepts that name in a Deployment.
+fn has_invalid_image(error: &Error) -> bool {
+    let mut causes = error.api().into_iter().flat_map(|it| &it.causes);
+    causes.any(|it| it.field.ends_with("].image"))
+}
+
 /// What all pull pods of a workload share.
 struct Prepared {
     /// It has the identity that deploys the workload.
@@ -236,7 +242,7 @@ impl Deployer {
             if !task.prepared.contains_key(&index) {
                 match self.prepare(task, index, description).await {
                     Ok(prepared) => drop(task.prepared.insert(index, prepared)),
-                    Err(cause) => refusal = Some(refused(&cause)),
+                    Err(cause) => refusal = Some(Progress::Rejected(refused(&cause))),
                 }
             }
             let prepared = task.prepared.get(&index);
@@ -257,12 +263,15 @@ impl Deployer {
                         {
                             match self.create_pod(prepared, &name, meta::name(node)).await {
                                 Ok(()) => slots.add(node, &task.prefix, &Progress::Pulling(None)),
-                                Err(error) => refusal = Some(refused(&Chain(&error).to_string())),
+                                Err(error) if has_invalid_image(&error) => {
+                                    refusal = Some(Progress::Missing(refused(&Chain(&error).to_string())))
+                                }
+                                Err(error) => {
+                                    refusal = Some(Progress::Rejected(refused(&Chain(&error).to_string())))
+                                }
                             }
                         }
-                        refusal
-                            .clone()
-                            .map_or(Progress::Pulling(None), Progress::Rejected)
+                        refusal.clone().unwrap_or(Progress::Pulling(None))
                     }
                 };
                 if let Some(pod) = pod.filter(|it| progress == Progress::Pulled && !meta::is_deleting(it)) {

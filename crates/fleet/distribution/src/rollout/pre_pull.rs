@@ -148,10 +148,9 @@ impl Reconciler<'_> {
                 let since =
                     (pre_pull.is_some() && self.is_stalled(member)).then(|| since.unwrap_or(self.now()));
                 let entry = attempt.as_ref().and_then(|_| self.pull_entry(member));
-                let was_behind = it
-                    .base
-                    .as_deref()
-                    .is_some_and(|it| BaseState::of(it).version() != Some(target));
+                // A new Rollout assigns the version that its clusters run already, which is no update.
+                let before = it.base.as_deref().and_then(|it| BaseState::of(it).version());
+                let was_behind = before.map_or(self.state.phase != Some(Complete), |it| it != target);
                 let is_pulled = self
                     .pull_status(member)
                     .is_some_and(|it| it.phase == PrePullPhase::Pulled);

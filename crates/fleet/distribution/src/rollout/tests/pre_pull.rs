@@ -156,3 +156,14 @@ fn an_older_agent_is_updated_at_once_with_a_warning() {
     fleet.check("Progressing 1/1 1/2 a=1 b=2");
     assert_eq!(fleet.rollout()["status"]["pulls"][0]["cluster"], "b");
 }
+
+#[test]
+fn a_new_rollout_neither_pulls_nor_warns_for_what_already_runs() {
+    let mut fleet = Fleet::pulling("ab", "b", &json!({}));
+    fleet.world.delete(&rollouts::ROLLOUTS, "default", "ro");
+    fleet.check("gone a=1 b=1");
+    fleet.set_rollout("ro", &json!({"prePull": true}));
+    assert_eq!(fleet.warnings(), "");
+    fleet.check("Complete 1/1 2/2 a=1 b=1");
+    assert_eq!(fleet.asked(), "");
+}
