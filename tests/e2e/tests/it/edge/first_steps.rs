@@ -94,8 +94,11 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     contains(&status().unwrap(), &["online since"]);
     admin_routes(&own_port);
     follow_new_addresses(&admin, &node, port + 3);
+    check_fails_without_a_kubelet(&bench, &admin, &own_port);
+}
 
-    let check = tombolo(&bench, &["edge", "check", "--serve-port", &own_port])
+fn check_fails_without_a_kubelet(bench: &Bench, admin: &Kubectl, own_port: &str) {
+    let check = tombolo(bench, &["edge", "check", "--serve-port", own_port])
         .output()
         .unwrap();
     assert_eq!(check.status.code(), Some(1));
