@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// The number of a site's nodes that pull at a time. A site is a NodePool, or all nodes without one.
 const NODES_PER_SITE: usize = 2;
 const POOL_LABEL: &str = "apps.openyurt.io/nodepool";
-/// The number of nodes that pull for a workload that has no pods yet, and might run anywhere.
+/// The number of nodes that pull for a workload only because it may be scheduled to them.
 const MAX_CANDIDATES: usize = 10;
 
 /// Projects a node for the cache. A node that is down or cordoned still has its pods, so those taints are dropped.
@@ -48,12 +48,15 @@ pub(crate) fn targets<'a>(
         Ok(requirements) => requirements.fits(node),
         Err(_) => is_running(node),
     });
-    if workload.object.kind == "DaemonSet" {
-        eligible.collect()
-    } else if eligible.clone().any(|it| is_running(&it)) {
-        eligible.filter(is_running).collect()
-    } else {
-        eligible.filter(|it| is_ready(it)).take(MAX_CANDIDATES).collect()
+    let has_pods = eligible.clone().any(|it| is_running(&it));
+    let candidates = eligible.clone().filter(|it| is_ready(it));
+    match candidates.clone().count() {
+        _ if workload.object.kind == "DaemonSet" => eligible.collect(),
+        0 if !has_pods => eligible.take(MAX_CANDIDATES).collect(),
+        // The scheduler prefers another node for the pod that replaces one.
+        0..=MAX_CANDIDATES => eligible.filter(|it| is_running(it) || is_ready(it)).collect(),
+        _ if has_pods => eligible.filter(is_running).collect(),
+        _ => candidates.take(MAX_CANDIDATES).collect(),
     }
 }
 
@@ -136,8 +139,9 @@ pub(crate) fn pod_specs(pod: &Value, node: &str) -> [Value; 2] {
     })
 }
 
-/// Sums up the pulls of a request, each of which is one workload's on one node.
-pub(crate) fn status(request: &str, pulls: &[(&str, Progress)]) -> PrePullStatus {
+/// Sums up the pulls of a request, each of which is one workload's on one node. `unmatched` are the workloads
+/// that no node can run.
+pub(crate) fn status(request: &str, pulls: &[(&str, Progress)], unmatched: &[String]) -> PrePullStatus {
     let rank = |progress: &Progress| match progress {
         Progress::Missing(message) => (0, PrePullPhase::Failed, Some(message.clone())),
         Progress::Pulling(Some(message)) => (1, PrePullPhase::Pulling, Some(message.clone())),
@@ -155,6 +159,8 @@ pub(crate) fn status(request: &str, pulls: &[(&str, Progress)]) -> PrePullStatus
             message.map(|it| pre_pull::shorten(&format!("node {node}: {it}"))),
         )
     });
+    let skipped = || pre_pull::shorten(&format!("no node matches {}", unmatched.join(", ")));
+    let message = message.or_else(|| (!unmatched.is_empty()).then(skipped));
     let count = |is_counted: fn(&Progress) -> bool| {
         let nodes = BTreeSet::from_iter(pulls.iter().filter(|it| is_counted(&it.1)).map(|it| it.0));
         i32::try_from(nodes.len()).unwrap_or(i32::MAX)
@@ -192,11 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn pulls_where_the_workload_runs_or_else_where_it_may_run() {
+    fn pulls_where_the_workload_runs_or_may_run() {
         let in_depot =
             json!({"nodeSelector": {POOL_LABEL: "depot"}, "tolerations": [{"operator": "Exists"}]});
         for (kind, pod, running, expected) in [
-            ("Deployment", json!({}), "bc", "bc"),
+            ("Deployment", json!({}), "bc", "abc"),
+            ("Deployment", json!({}), "b", "ab"),
+            ("Deployment", json!({"nodeSelector": {"a": "typo"}}), "b", ""),
+            ("Pod", json!({"nodeName": "c"}), "", "c"),
             ("Deployment", json!({}), "", "ab"),
             ("Deployment", in_depot, "b", "d"),
             ("DaemonSet", json!({}), "a", "abc"),
@@ -211,6 +220,30 @@ mod tests {
             let found = String::from_iter(targets(&workload, &running, &nodes).into_iter().map(meta::name));
             assert_eq!(found, expected, "{workload:?} {running:?}");
         }
+    }
+
+    #[test]
+    fn among_many_nodes_only_those_with_pods_pull() {
+        let node = |number| Arc::new(json!({"metadata": {"name": format!("n{number}")}, "isReady": true}));
+        let nodes = Vec::from_iter((0..=MAX_CANDIDATES).map(node));
+        let count = |running: &[&str]| {
+            let running = running.iter().map(|name| (*name).to_owned()).collect();
+            targets(&Workload::default(), &running, &nodes).len()
+        };
+        assert_eq!([count(&["n3"]), count(&[])], [1, MAX_CANDIDATES]);
+    }
+
+    #[test]
+    fn a_workload_without_a_node_is_reported_and_delays_nothing() {
+        let found = status(
+            "r",
+            &[("a", Progress::Pulled)],
+            &["Deployment shop/web".to_owned()],
+        );
+        assert_eq!(
+            (found.phase, found.message.as_deref()),
+            (PrePullPhase::Pulled, Some("no node matches Deployment shop/web"))
+        );
     }
 
     #[test]
@@ -249,7 +282,7 @@ mod tests {
             ),
         ] {
             pulls.push(("b", added));
-            let found = status("r", &pulls);
+            let found = status("r", &pulls, &[]);
             assert_eq!(
                 ((found.phase, found.pulled, found.message.as_deref()), found.nodes),
                 (expected, 2)

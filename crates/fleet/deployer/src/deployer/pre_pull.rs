@@ -235,7 +235,7 @@ impl Deployer {
         slots: &mut Slots,
     ) -> bool {
         let pods = BTreeMap::from_iter(pods.iter().map(|it| (meta::name(it), it)));
-        let (mut pulls, mut has_failed) = (Vec::new(), false);
+        let (mut pulls, mut unmatched, mut has_failed) = (Vec::new(), Vec::new(), false);
         for (index, workload) in task.request.workloads.iter().enumerate() {
             let refused = |cause: &str| format!("cannot create a pod for {}: {cause}", workload.object);
             let mut refusal = None;
@@ -247,7 +247,9 @@ impl Deployer {
             }
             let prepared = task.prepared.get(&index);
             let running = prepared.map(|it| it.running.clone()).unwrap_or_default();
-            for node in pre_pull::targets(workload, &running, nodes) {
+            let targets = pre_pull::targets(workload, &running, nodes);
+            unmatched.extend(targets.is_empty().then(|| workload.object.to_string()));
+            for node in targets {
                 let name = task.name_for(index, meta::name(node));
                 let pod = pods.get(&*name);
                 let known = task.results.get(&name).cloned();
@@ -284,7 +286,7 @@ impl Deployer {
             }
             has_failed |= refusal.is_some();
         }
-        task.status = Some(pre_pull::status(&task.digest, &pulls));
+        task.status = Some(pre_pull::status(&task.digest, &pulls, &unmatched));
         has_failed
     }
 
