@@ -26,6 +26,8 @@ const CLUSTERS_NOT_READY: &str = "ClustersNotReady";
 /// The purpose of the hint that lets a StatefulSet's update go on.
 const DELETE_POD: &str =
     "Delete the outdated pod, which its StatefulSet does not replace while it is not ready";
+/// The reason in the status of a pod whose node does not report.
+const NODE_NOT_READY: &str = "NodeNotReady";
 /// A rollback is suggested after this long, or as soon as a pod fails.
 const ROLLBACK_HINT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
@@ -351,7 +353,10 @@ fn unavailable(
     let is_frozen = fleet_api::change_set::incomplete(subscription).next().is_some();
     // An undo would not replace such a pod either.
     let is_stuck = problem.hints.iter().any(|it| it.purpose == DELETE_POD);
-    if !is_frozen && !is_stuck && (is_overdue || problem.pods.iter().any(|it| !it.is_starting())) {
+    let is_node_to_blame =
+        !problem.pods.is_empty() && problem.pods.iter().all(|it| it.reason == NODE_NOT_READY);
+    let has_failing_pod = problem.pods.iter().any(|it| !it.is_starting());
+    if !is_frozen && !is_stuck && !is_node_to_blame && (is_overdue || has_failing_pod) {
         add_rollback_hint(snapshot, subscription, rollout, &mut problem);
     }
     problem

@@ -253,6 +253,17 @@ fn a_rollback_is_suggested_once_a_pod_fails_or_a_minute_has_passed() {
 }
 
 #[test]
+fn a_node_that_is_offline_is_no_reason_for_a_rollback() {
+    let mut snapshot = fleet(&["a", "b"]);
+    (snapshot.now, snapshot.undo_targets) = (at(600), [("u".to_owned(), 1)].into());
+    let mut offline = pod("p", json!({}));
+    offline["status"] = json!({"phase": "Running", "reason": "NodeNotReady", "message": "Node is not ready"});
+    set_probe_results(&mut snapshot, &offline, &[]);
+    assert_eq!(reasons(&snapshot), ["NotAvailable"]);
+    assert!(commands(&snapshot).is_empty());
+}
+
+#[test]
 fn an_undo_goes_to_the_last_revision_that_was_available() {
     // Each letter is the content of a revision.
     for (contents, available, is_edited, expected) in [
