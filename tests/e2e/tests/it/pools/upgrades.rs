@@ -69,7 +69,7 @@ fn runs(image: &str) -> String {
 
 fn convert_with_previous_release(machine: &Machine, lease: &str) {
     machine.run(&format!(
-        "{} join --edge --nodepool-name=site --edge-arg=--offline-leases=default/{lease}",
+        "{} join --edge --keep-containers --nodepool-name=site --edge-arg=--offline-leases=default/{lease}",
         program("old")
     ));
 }
@@ -161,8 +161,10 @@ fn proxies_survive_bad_images_and_go_to_this_release_and_back() {
     machine.run(&runs("new"));
 
     // The previous release installs itself again, and only its report tells the cluster.
+    let replaced = "/usr/local/bin/tombolo-edge.previous";
+    machine.run(&format!("rm {replaced}"));
     convert_with_previous_release(machine, "other");
-    machine.run(&runs("old"));
     await_success(machine, "the pool's image returns", &runs("new"));
+    machine.run(&format!("cmp {replaced} {}", program("old")));
     site.await_object("np site", |it| condition(it, "ProxyUpgraded")["status"] == "True");
 }
