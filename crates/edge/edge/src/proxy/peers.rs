@@ -1,7 +1,7 @@
 //! The exchange of pod addresses and readiness among the proxies of a pool, which keeps Services working while the
 //! cloud cannot update their endpoints. Each proxy posts its own pods to all others. `edge_policy::peers` has the rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::forward::json_request;
+use super::forward::{JSON, json_request};
 use super::identity::Credential;
 use super::stream::Phase;
 use super::{ApiCall, Proxy, ProxyResult};
@@ -45,6 +45,9 @@ pub(super) struct PodReportExchange {
     peers: Mutex<Peers>,
     /// The report to send to the peers; `None` while no peer needs one.
     report: watch::Sender<Option<Bytes>>,
+    /// The peers that the last report did not reach, as after a change of their address. They get it in the response to
+    /// their own.
+    unreachable: Mutex<BTreeSet<String>>,
     wake: Notify,
     started: Instant,
     /// When the active reports last changed, or the proxy started.
@@ -57,6 +60,7 @@ impl Default for PodReportExchange {
             members: watch::Sender::default(),
             peers: Mutex::default(),
             report: watch::Sender::default(),
+            unreachable: Mutex::default(),
             wake: Notify::new(),
             started: Instant::now(),
             changed: Mutex::new(Instant::now()),
@@ -295,37 +299,44 @@ impl Proxy {
             let body = report.unwrap_or(Bytes::from_static(b"{}"));
             let address = SocketAddr::new(ip, self.config.multiplexer_port);
             match self.post_report(&mut peer_client, address, body).await {
-                Ok(status) => {
-                    tracing::trace!(node, %status, "a peer responded to a report");
-                    self.pod_reports
-                        .peers
-                        .locked()
-                        .record_response(node, self.pod_reports.now());
+                Ok(reply) => {
+                    let (exchange, now) = (&self.pod_reports, self.pod_reports.now());
+                    exchange.unreachable.locked().remove(node);
+                    exchange.peers.locked().record_response(node, now);
                     self.mirror.cache_put(&peer_key(node, ip), b"reached");
+                    match reply.map(|report| exchange.peers.locked().receive(node, report, now)) {
+                        Some(Ok(())) => exchange.wake.notify_one(),
+                        Some(Err(error)) => tracing::debug!(node, %error, "a peer's report is invalid"),
+                        None => {}
+                    }
                 }
-                Err(error) => tracing::debug!(node, error = %runtime::Chain(&*error), "cannot reach a peer"),
+                Err(error) => {
+                    tracing::debug!(node, error = %runtime::Chain(&*error), "cannot reach a peer");
+                    self.pod_reports.unreachable.locked().insert(node.to_owned());
+                }
             }
             drop(timeout(pause, reports.changed()).await);
         }
     }
 
+    /// Returns the peer's own report, if its response has one.
     async fn post_report(
         &self,
         peer_client: &mut Option<PeerClient>,
         address: SocketAddr,
         body: Bytes,
-    ) -> Result<StatusCode, kube_http::BoxError> {
+    ) -> Result<Option<Report>, kube_http::BoxError> {
         let peer = peer_client.take().map_or_else(|| self.cloud.peer(address), Ok)?;
         let post = async {
             let response = peer.send(json_request(Method::POST, REPORT_PATH, body)).await?;
-            let status = response.status();
-            // Drain the response, so that the connection can be reused.
-            drop(response.into_body().read(REPORT_LIMIT).await);
-            Ok::<_, kube_http::BoxError>(status)
+            // Read any response, so that the connection can be reused.
+            let body = response.into_body().read(REPORT_LIMIT).await.unwrap_or_default();
+            let reply = serde_json::from_slice::<Report>(&body).ok();
+            Ok::<_, kube_http::BoxError>(reply.filter(|report| report.pods.is_some()))
         };
-        let status = timeout(REPORT_TIMEOUT, post).await??;
+        let reply = timeout(REPORT_TIMEOUT, post).await??;
         *peer_client = Some(peer);
-        Ok(status)
+        Ok(reply)
     }
 
     /// Handles a peer's report. The reporting node is identified by the client certificate alone.
@@ -360,6 +371,17 @@ impl Proxy {
             ReportError::Address(..) => unreadable(&error),
         })?;
         self.pod_reports.wake.notify_one();
-        Ok(respond::json(StatusCode::OK, &json!({})))
+        let is_unreachable = self.pod_reports.unreachable.locked().contains(node);
+        let own = self
+            .pod_reports
+            .report
+            .borrow()
+            .clone()
+            .filter(|_| is_unreachable);
+        Ok(respond::bytes(
+            StatusCode::OK,
+            JSON,
+            own.unwrap_or(Bytes::from_static(b"{}")),
+        ))
     }
 }

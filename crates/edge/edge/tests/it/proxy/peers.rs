@@ -197,6 +197,19 @@ async fn an_unresponsive_peer_gets_no_traffic_until_the_peer_or_the_cloud_recove
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_its_peers_cannot_reach_gets_their_reports_in_the_responses() {
+    let (_cluster, edge1, edge2) = start_pool().await;
+    let (edge1, edge2) = (edge1.restart_offline().await, edge2.restart_offline().await);
+    // As if it had booted with another address.
+    edge1.pool_link.state().drops_traffic = true;
+    edge1.send(pod_status_patch(1, "10.1.1.3")).await.ok();
+    edge2.send(pod_status_patch(2, "10.1.2.3")).await.ok();
+    expect_endpoints(&[&edge1, &edge2], 12, "10.1.1.3 10.1.2.3 10.1.3.1").await;
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!([&edge1, &edge2].map(peer_states), ["reporting unreached"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reachable_peer_that_rejects_reports_keeps_its_endpoints() {
     let (cluster, edge1, _edge2) = start_pool().await;
     let mut config = Config::for_node("edge-3", "site");
