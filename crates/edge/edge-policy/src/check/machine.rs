@@ -34,6 +34,8 @@ pub struct Program {
     /// Its role, such as `the kubelet`.
     pub name: &'static str,
     pub startup: Startup,
+    /// The files that it was started from, and that are gone or empty.
+    pub missing_files: Vec<String>,
 }
 
 /// How a [`Program`] was started.
@@ -43,6 +45,8 @@ pub enum Startup {
     Automatic,
     /// As this systemd service, which does not start at boot.
     Disabled(String),
+    /// As a service whose flags in this file no longer point it at the proxy.
+    LostRedirect(String),
     /// In some other way.
     Unknown,
 }
@@ -57,9 +61,20 @@ pub(super) fn check_boot(input: &CheckInput<'_>) -> Findings {
             )];
         }
     };
-    let findings = programs
-        .iter()
-        .filter_map(|Program { name, startup }| match startup {
+    let findings = programs.iter().filter_map(
+        |Program {
+             name,
+             startup,
+             missing_files,
+         }| match startup {
+            _ if !missing_files.is_empty() => Some((
+                Verdict::Problem,
+                format!("{name} cannot start again without {}", missing_files.join(", ")),
+            )),
+            Startup::LostRedirect(file) => Some((
+                Verdict::Problem,
+                format!("{file} no longer points {name} at the proxy: run `tombolo join --edge` again"),
+            )),
             Startup::Automatic => None,
             Startup::Disabled(unit) => Some((
                 Verdict::Problem,
@@ -69,7 +84,8 @@ pub(super) fn check_boot(input: &CheckInput<'_>) -> Findings {
                 Verdict::Unknown,
                 format!("{name} is not a systemd service, and may not start at boot"),
             )),
-        });
+        },
+    );
     findings.collect()
 }
 

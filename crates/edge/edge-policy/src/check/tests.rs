@@ -296,6 +296,7 @@ fn healthy_machine() -> Machine {
         programs: Ok(vec![Program {
             name: "the kubelet",
             startup: Startup::Automatic,
+            missing_files: Vec::new(),
         }]),
     }
 }
@@ -464,7 +465,19 @@ fn a_plugin_that_no_test_has_seen_survive_is_unknown_unless_its_owner_has_verifi
 #[test]
 fn reports_addresses_services_and_clients_that_would_not_come_back() {
     type Case = (fn(&mut CheckInput<'_>), &'static str);
-    let cases: [Case; 7] = [
+    let cases: [Case; 9] = [
+        (
+            |input| {
+                input.machine.programs.as_mut().unwrap()[0]
+                    .missing_files
+                    .push("/k".into())
+            },
+            "Problem boot: the kubelet cannot start again without /k",
+        ),
+        (
+            |input| input.machine.programs.as_mut().unwrap()[0].startup = Startup::LostRedirect("/f".into()),
+            "Problem boot: /f no longer points",
+        ),
         (
             |input| input.listeners.for_pods = Some(listener("fd00::2:1")),
             "Problem network: pods have only IPv4 addresses",

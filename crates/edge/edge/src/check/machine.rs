@@ -2,6 +2,7 @@
 //! runtime, the network plugin, and the systemd units. Files are read through `/proc/PID/root`, which also works in a pod.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use tokio::task::spawn_blocking;
 use super::Trigger;
 use super::cri::Cri;
 
+const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 /// How long the container runtime may take to answer.
 const CRI_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -83,15 +85,9 @@ impl Kubelet {
             }
             .to_owned());
         };
-        let command = fs::read(process.join("cmdline")).unwrap_or_default();
         let mut kubelet = Self {
             process: process.clone(),
-            flags: KubeletFlags(
-                String::from_utf8_lossy(&command)
-                    .split('\0')
-                    .map(str::to_owned)
-                    .collect(),
-            ),
+            flags: KubeletFlags(words(&process.join("cmdline"))),
             config: Value::Null,
         };
         kubelet.config = kubelet.read_config()?;
@@ -161,10 +157,14 @@ impl Kubelet {
             ),
             ("the proxy", self.process.with_file_name("self")),
         ];
-        let programs = programs.map(|(name, process)| Program {
+        let mut programs = programs.map(|(name, process)| Program {
             name,
             startup: self.startup(&fs::read_to_string(process.join("cgroup")).unwrap_or_default()),
+            missing_files: missing_files(&process),
         });
+        if self.has_lost_redirect() {
+            programs[0].startup = Startup::LostRedirect(KUBEADM_FLAGS.to_owned());
+        }
         Machine {
             disks: disks(),
             network_plugin: self.network_plugin(&runtime.config["cni"]),
@@ -234,6 +234,20 @@ impl Kubelet {
         }
     }
 
+    /// Whether the kubelet got its `--kubeconfig` from kubeadm's file, as after a conversion, and would not get it again.
+    fn has_lost_redirect(&self) -> bool {
+        let Some(kubeconfig) = self.flags.get("kubeconfig") else {
+            return false;
+        };
+        let sets_it =
+            |line: &str| line.trim_start().starts_with("KUBELET_KUBEADM_ARGS=") && line.contains(kubeconfig);
+        let file = fs::read_to_string(self.path(KUBEADM_FLAGS)).unwrap_or_default();
+        words(&self.process.join("environ"))
+            .iter()
+            .any(|variable| sets_it(variable))
+            && !file.lines().any(sets_it)
+    }
+
     /// How a process was started, by the content of its `cgroup` file.
     fn startup(&self, cgroups: &str) -> Startup {
         let mut paths = cgroups
@@ -267,6 +281,38 @@ impl Kubelet {
             false => Startup::Disabled(unit.to_owned()),
         }
     }
+}
+
+/// Reads a process's `cmdline` or `environ`.
+fn words(file: &Path) -> Vec<String> {
+    let bytes = fs::read(file).unwrap_or_default();
+    String::from_utf8_lossy(&bytes)
+        .split('\0')
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The program and the kubeconfig in a process's command line, if they are gone or empty.
+fn missing_files(process: &Path) -> Vec<String> {
+    let command = KubeletFlags(words(&process.join("cmdline")));
+    let is_missing = |path: &&str| {
+        let metadata = path
+            .strip_prefix('/')
+            .map(|path| process.join("root").join(path).metadata());
+        metadata.is_some_and(|metadata| {
+            metadata.map_or_else(
+                |error| error.kind() == ErrorKind::NotFound,
+                |file| file.len() == 0,
+            )
+        })
+    };
+    let paths = command
+        .0
+        .first()
+        .map(String::as_str)
+        .into_iter()
+        .chain(command.get("kubeconfig"));
+    paths.filter(is_missing).map(str::to_owned).collect()
 }
 
 /// A directory's entries; none if it cannot be read.
@@ -383,6 +429,36 @@ mod tests {
         ] {
             assert_eq!(kubelet.startup(cgroups), expected, "{cgroups}");
         }
+    }
+
+    #[test]
+    fn the_next_start_needs_the_files_and_the_flags_of_this_one() {
+        let (arguments, file) = (
+            "KUBELET_KUBEADM_ARGS=--kubeconfig=/proxy.conf",
+            format!("root{KUBEADM_FLAGS}"),
+        );
+        let proc = proc_with(&[
+            (
+                "cmdline",
+                "/kubelet\0--kubeconfig=/direct.conf\0--kubeconfig=/proxy.conf\0",
+            ),
+            ("environ", &format!("A=b\0{arguments}\0")),
+            (&file, arguments),
+            ("root/kubelet", "ELF"),
+            ("root/proxy.conf", "{}"),
+        ]);
+        let kubelet = Kubelet::find(proc.path()).unwrap();
+        let state = || {
+            (
+                kubelet.has_lost_redirect(),
+                missing_files(&kubelet.process).join(" "),
+            )
+        };
+        assert_eq!(state(), (false, String::new()));
+        write(&kubelet.path(KUBEADM_FLAGS), format!("# {arguments}").as_bytes()).unwrap();
+        write(&kubelet.path("/proxy.conf"), b"").unwrap();
+        fs::remove_file(kubelet.path("/kubelet")).unwrap();
+        assert_eq!(state(), (true, "/kubelet /proxy.conf".to_owned()));
     }
 
     #[test]
