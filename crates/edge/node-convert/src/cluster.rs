@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use edge_api::NODE_POOLS;
 use edge_api::builtin::{NODES, PODS};
-use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL, ZONE_LABEL};
+use edge_api::keys::{
+    AUTONOMY_CONDITION, EDGE_WORKER_LABEL, NODE_POOL_LABEL, OFFLINE_READY_CONDITION, ZONE_LABEL,
+};
 use edge_api::proxy_upgrade::IMAGE_ANNOTATION;
 use k8s_client::{Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
 use machinery::json::text;
-use machinery::{ApiResource, meta};
+use machinery::{ApiResource, conditions, meta};
 use serde_json::{Value, json};
 
 use crate::{Error, ProxyVariables};
@@ -85,6 +87,34 @@ impl Cluster {
         }
         let patch = json!({"metadata": {"annotations": {IMAGE_ANNOTATION: null}}});
         self.patch("annotate", &patch).await
+    }
+
+    /// Removes the conditions that the proxy has reported, and that nothing would update again.
+    pub(crate) async fn remove_proxy_conditions(&self) -> Result<(), Error> {
+        let types = [AUTONOMY_CONDITION, OFFLINE_READY_CONDITION];
+        if types
+            .iter()
+            .all(|name| conditions::condition(&self.node, name).is_none())
+        {
+            return Ok(());
+        }
+        let patch =
+            json!({"status": {"conditions": types.map(|name| json!({"type": name, "$patch": "delete"}))}});
+        let patched = self
+            .client
+            .patch(
+                &NODES,
+                None,
+                self.name(),
+                Some("status"),
+                Patch::Strategic,
+                &patch,
+            )
+            .await;
+        patched.map(drop).map_err(Error::api(format!(
+            "remove the conditions of Node {:?}",
+            self.name()
+        )))
     }
 
     async fn patch(&self, action: &str, patch: &Value) -> Result<(), Error> {

@@ -66,13 +66,39 @@ impl ProxyVariables {
     pub(crate) fn of_machine(host: &Host, args: &HostArgs) -> Result<(Self, &'static str), Error> {
         // A container's environment is not the machine's.
         let mut sources = Vec::from_iter(args.chroot.is_none().then(|| (args.shell.clone(), "this shell")));
-        for service in [KUBELET_SERVICE, PROXY_SERVICE] {
+        // The kubelet's copy is not in use while it talks to the edge proxy, so it may be out of date.
+        let services = match host.exists(FOR_KUBELET.variables) {
+            true => [PROXY_SERVICE, KUBELET_SERVICE],
+            false => [KUBELET_SERVICE, PROXY_SERVICE],
+        };
+        for service in services {
             sources.push((Self::of_service(host, service)?, service));
         }
         let best = sources
             .into_iter()
             .min_by_key(|(it, _)| (!it.has_https_proxy(), it.is_empty()));
         Ok(best.unwrap_or_default())
+    }
+
+    /// Fails for a login that Go cannot parse. kubeadm would ignore such a proxy, or print its password.
+    pub(crate) fn check_logins(&self, source: &str) -> Result<(), Error> {
+        let is_malformed = |url: &str| {
+            let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+            let (login, _) = rest.rsplit_once('@').unwrap_or_default();
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c);
+            let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+            !login.chars().all(is_allowed) || !login.split('%').skip(1).all(is_escape)
+        };
+        let mut urls = self
+            .0
+            .iter()
+            .filter(|(name, _)| name.eq_ignore_ascii_case("HTTPS_PROXY"));
+        match urls.find(|(_, url)| is_malformed(url)) {
+            Some((name, _)) => Err(Error::PreconditionFailed(format!(
+                "{name} of {source}: percent-encode the user name and the password, such as %2F for / and %25 for %"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn has_https_proxy(&self) -> bool {
@@ -139,4 +165,32 @@ pub(crate) fn redact_logins(text: &str) -> String {
         None => word.to_owned(),
     };
     text.split_inclusive(char::is_whitespace).map(redact).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_that_go_cannot_parse_is_refused_without_its_password() {
+        for (url, is_valid) in [
+            ("proxy:3128", true),
+            ("http://[fd00::1]:3128/", true),
+            ("http://shop:P@ss$%2F@proxy:3128", true),
+            ("shop:pa/ss@proxy:3128", false),
+            ("http://shop:pa%ss@proxy", false),
+            ("http://shop:pa ss@proxy", false),
+            ("http://CORP\\shop:pass@proxy", false),
+        ] {
+            let variables = ProxyVariables::read(|name| (name == "https_proxy").then(|| url.to_owned()));
+            let error = variables
+                .check_logins("this shell")
+                .err()
+                .map(|error| error.to_string());
+            assert_eq!(error.is_none(), is_valid, "{url}");
+            assert!(error.is_none_or(
+                |error| error.starts_with("https_proxy of this shell") && !error.contains("shop")
+            ));
+        }
+    }
 }

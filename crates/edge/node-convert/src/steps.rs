@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::host::{self, Host};
-use crate::http_proxy::{FOR_PROXY, ProxyVariables};
+use crate::http_proxy::{FOR_KUBELET, FOR_PROXY, ProxyVariables};
 use crate::{Error, HostArgs, JoinArgs, files, health, rollback};
 
 pub(crate) const KUBELET_SERVICE: &str = "kubelet.service";
@@ -117,6 +117,7 @@ pub(crate) async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Resu
         converter.restart_containers().await;
         remove_proxy(&converter.host)?;
     }
+    converter.cluster.remove_proxy_conditions().await?;
     if !args.keep_labels {
         converter.cluster.set_pool(None).await?;
     }
@@ -167,6 +168,9 @@ impl<'a> Converter<'a> {
         }
         check_unit(&host)?;
         let variables = ProxyVariables::of_machine(&host, args)?;
+        if let (true, source) = (variables.0.has_https_proxy(), variables.1) {
+            let _best_effort = writeln!(out, "Using the HTTPS proxy of {source}");
+        }
         let cluster = Cluster::connect(
             &host.path(KUBELET_KUBECONFIG),
             args.node_name.as_deref(),
@@ -329,6 +333,15 @@ impl<'a> Converter<'a> {
         let port = port
             .and_then(|port| u16::try_from(port).ok())
             .unwrap_or(KUBELET_HEALTH_PORT);
+        // The settings that have just reached the API server replace those of the join.
+        let (variables, source) = &self.variables;
+        if self.host.exists(FOR_KUBELET.variables)
+            && variables.has_https_proxy()
+            && *source != KUBELET_SERVICE
+        {
+            FOR_KUBELET.install(&self.host, variables)?;
+            self.host.systemctl(&["daemon-reload"])?;
+        }
         self.host.write(KUBELET_FLAGS, 0o644, kubelet_flags.as_bytes())?;
         self.host.systemctl(&["restart", KUBELET_SERVICE])?;
         if port != 0 {

@@ -68,6 +68,7 @@ pub async fn join(
     }
 
     let (variables, source) = ProxyVariables::of_machine(&kubeadm.host, &args.host)?;
+    variables.check_logins(source)?;
     let kubelet_variables = ProxyVariables::of_service(&kubeadm.host, KUBELET_SERVICE)?;
     let was_enabled = kubeadm.host.systemctl(&["is-enabled", KUBELET_SERVICE]).is_ok();
     backup::save(&kubeadm.host)?;

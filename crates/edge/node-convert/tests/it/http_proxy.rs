@@ -108,6 +108,22 @@ async fn the_shell_wins_if_it_has_an_https_proxy_and_only_root_can_read_the_pass
 }
 
 #[tokio::test]
+async fn a_new_password_reaches_the_kubelets_copy() {
+    let copy = "etc/systemd/system/kubelet.service.d/tombolo-proxy.env";
+    let mut machine = Machine::start().await;
+    machine.write(copy, "HTTPS_PROXY=first");
+    machine.write(DROP_IN, &format!("EnvironmentFile=/{copy}"));
+    machine.shell = vec![("HTTPS_PROXY", "second".to_owned())];
+    machine.join("site", &[]).await.unwrap();
+    assert_eq!(machine.read(copy), "HTTPS_PROXY=\"second\"\n");
+
+    machine.shell.clear();
+    machine.write(VARIABLES, "HTTPS_PROXY=third");
+    machine.leave(&[]).await.unwrap();
+    assert_eq!(machine.read(copy), "HTTPS_PROXY=\"third\"\n");
+}
+
+#[tokio::test]
 async fn a_failed_conversion_takes_the_variables_back() {
     let mut machine = Machine::start().await;
     machine.shell = vec![("HTTPS_PROXY", "shell".to_owned())];

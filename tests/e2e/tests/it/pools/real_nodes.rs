@@ -170,7 +170,15 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     label(site, "-", "Reverted");
     assert_eq!(machines.each_ref().map(files), before);
     for name in ["a", "b"] {
-        let labels = site.kubectl.json(&format!("node {name}")).unwrap()["metadata"]["labels"].to_string();
+        let node = site.kubectl.json(&format!("node {name}")).unwrap();
+        let (labels, conditions) = (
+            node["metadata"]["labels"].to_string(),
+            node["status"]["conditions"].to_string(),
+        );
+        assert!(
+            !conditions.contains("Autonomy") && !conditions.contains("OfflineReady"),
+            "{conditions}"
+        );
         assert!(!labels.contains("openyurt.io"), "{labels}");
     }
     run_pod(site, "afterwards", "a");
