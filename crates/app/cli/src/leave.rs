@@ -10,6 +10,7 @@ use fleet_api::install::{BOOTSTRAP_SECRET, MemberOptions, member as member_objec
 use fleet_api::kubernetes as k8s;
 use fleet_api::labels::{CLUSTER_ID, CLUSTER_NAME};
 use fleet_api::names::{AGENT, APP_DEPLOYER, PARENT_CLUSTER_SECRET, SEARCH_READER, SYSTEM_NAMESPACE};
+use fleet_api::pre_pull;
 use k8s_client::{Client, DeleteOptions, ListOptions};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
@@ -87,6 +88,7 @@ pub async fn leave(
             remaining.join("; ")
         )));
     }
+    remove_pre_pulls(member_client, out, &mut remaining).await?;
     // Only the static manifests are deleted after this Secret, so that until here a retry still finds the token.
     remove(
         member_client,
@@ -126,6 +128,30 @@ pub async fn leave(
     } else {
         Err(Error::Missing(format!("left behind: {}", remaining.join("; "))))
     }
+}
+
+/// Removes the pods and the copies of pull secrets of a pre-pull that the agent has not finished.
+async fn remove_pre_pulls(
+    member_client: &Client,
+    out: &mut (dyn Write + Send),
+    remaining: &mut Vec<String>,
+) -> Result<(), Error> {
+    for resource in [&k8s::PODS, &k8s::SECRETS] {
+        let listed = member_client
+            .list_all(resource, None, &ListOptions::labels(pre_pull::LABEL))
+            .await;
+        let objects = listed
+            .map_err(Error::hub("cannot list the objects of pre-pulls"))?
+            .items;
+        for object in objects
+            .iter()
+            .filter(|object| meta::name(object).starts_with(pre_pull::NAME_PREFIX))
+        {
+            let (namespace, name) = (Some(meta::namespace(object)), meta::name(object));
+            remove(member_client, resource, namespace, name, out, remaining).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the delivered claims, volumes, namespaces, CRDs, StatefulSets and releases in a member.

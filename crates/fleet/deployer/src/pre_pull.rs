@@ -22,7 +22,7 @@ pub(crate) fn project_node(node: Value) -> Value {
         it["effect"] != "PreferNoSchedule" && !text(&it["key"]).starts_with("node.kubernetes.io/")
     });
     json!({
-        "metadata": select(&node["metadata"], &["name", "labels"]),
+        "metadata": select(&node["metadata"], &["name", "uid", "labels"]),
         "spec": {"taints": Vec::from_iter(taints)},
         "isReady": conditions::condition(&node, "Ready").is_some_and(|it| it["status"] == "True"),
     })
@@ -108,6 +108,16 @@ pub(crate) fn secret_names<'a>(workload: &'a Workload, account: &'a Value) -> BT
         names.extend(named_by(account).chain(workload.account_secrets.iter().map(String::as_str)));
     }
     names
+}
+
+/// A registry's denial says nothing about an image if one of the workload's pull secrets does not exist yet.
+pub(crate) fn excuse_denial(progress: Progress, absent_secret: Option<&str>) -> Progress {
+    match (progress, absent_secret) {
+        (Progress::Missing(error), Some(secret)) if image_pull::is_denial(&error) => {
+            Progress::Rejected(format!("the pull secret {secret} does not exist: {error}"))
+        }
+        (progress, _) => progress,
+    }
 }
 
 /// Gives a workload's pod the strictest Pod Security level, for a namespace that is not its own.
@@ -244,6 +254,26 @@ mod tests {
             (found.phase, found.message.as_deref()),
             (PrePullPhase::Pulled, Some("no node matches Deployment shop/web"))
         );
+    }
+
+    #[test]
+    fn a_denial_fails_a_pull_only_if_it_had_its_credentials() {
+        for (error, absent_secret, has_failed) in [
+            ("failed to resolve reference: 401 Unauthorized", None, true),
+            (
+                "failed to resolve reference: 401 Unauthorized",
+                Some("shop/later"),
+                false,
+            ),
+            (
+                "failed to resolve reference: r/web:typo: not found",
+                Some("shop/later"),
+                true,
+            ),
+        ] {
+            let progress = excuse_denial(Progress::Missing(error.to_owned()), absent_secret);
+            assert_eq!(matches!(progress, Progress::Missing(_)), has_failed, "{error}");
+        }
     }
 
     #[test]

@@ -18,6 +18,8 @@ pub const FEATURE: &str = "pre-pull";
 pub const REQUEST: &str = "apps.tombolo.io/pre-pull-request";
 /// On the pods and Secrets that a deployer creates in a member for a request: its cluster namespace.
 pub const LABEL: &str = "apps.tombolo.io/pre-pull";
+/// The start of the names of those pods and Secrets. An object with only a copy of the label is not one of them.
+pub const NAME_PREFIX: &str = "pre-pull-";
 /// The maximum length of a message, in characters.
 const MESSAGE_LIMIT: usize = 500;
 

@@ -354,7 +354,7 @@ pub struct WaveStatus {
     pub name: String,
     /// Number of clusters in the wave.
     pub clusters: i32,
-    /// With `prePull`: number of clusters that have pulled the target version's images, or have been given that version.
+    /// With `prePull`: number of clusters that have pulled the target version's images, or have been given that version without a stalled pull.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pulled: Option<i32>,
     /// Number of clusters that have applied the target version.

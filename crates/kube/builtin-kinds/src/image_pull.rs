@@ -106,6 +106,18 @@ pub fn progress(pod: &Value) -> Progress {
     Progress::Pulling(error)
 }
 
+/// Returns whether the message of a [`Progress::Missing`] could be due to missing credentials.
+pub fn is_denial(message: &str) -> bool {
+    const DENIALS: [&str; 5] = [
+        "401 Unauthorized",
+        "403 Forbidden",
+        "authorization failed",
+        "denied",
+        "unauthorized: ",
+    ];
+    DENIALS.iter().any(|phrase| message.contains(phrase))
+}
+
 /// Returns whether a runtime's error is a definite answer, and not a failure of the network or the node. CRI has no codes for
 /// that. Most registries deny a repository that does not exist.
 fn is_refusal(message: &str) -> bool {

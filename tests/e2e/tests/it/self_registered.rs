@@ -91,7 +91,19 @@ fn goes(up: &Up) {
 /// `leave`, after which nothing of the cluster is left.
 fn leave(up: &Up) {
     let kubeconfig = up.data().join("kubeconfig").display().to_string();
+    // What an interrupted pre-pull leaves, and a user's Secret with a copy of its label.
+    let (kubectl, label) = (up.kubectl(), "apps.tombolo.io/pre-pull");
+    for name in ["pre-pull-1", "copied"] {
+        let secret = format!(
+            "---\n{{apiVersion: v1, kind: Secret, metadata: {{name: {name}, labels: {{{label}: other}}}}}}"
+        );
+        kubectl.with_input("apply -f -", &secret);
+    }
     up.ours(&["leave", "--child-kubeconfig", &kubeconfig]);
+    assert_eq!(
+        kubectl.run(&format!("get secrets -l {label} -o name")).trim(),
+        "secret/copied"
+    );
     assert_eq!(
         tokens(up),
         [""; 0],

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::rollout::checks::{Answer, Change, INTERVAL, Request};
+use fleet_api::pre_pull;
 use fleet_api::teams::Owner;
 use jiff::Timestamp;
 use k8s_client::{Client, ListOptions, query_string};
@@ -165,7 +166,7 @@ async fn read_history(
             .get_path(&format!("{SEARCH_PATH}{parameters}"))
             .await
             .map_err(|it| failure(&it))?;
-        let changes: Option<Vec<Change>> = items(&page["items"]).map(|it| change(it, clusters)).collect();
+        let changes = changes(&page, clusters);
         let coverage = meta::annotation(&page, SEARCHED).and_then(|it| it.split_once('/'));
         let (Some(changes), Some((searched, all)), "ChangeList") = (changes, coverage, meta::kind(&page))
         else {
@@ -191,6 +192,12 @@ async fn read_history(
             ));
         }
     }
+}
+
+/// Reads a `ChangeList`. It leaves out the pods of a pre-pull, which fail to start by design.
+fn changes(page: &Value, clusters: &BTreeMap<&str, &str>) -> Option<Vec<Change>> {
+    let others = items(&page["items"]).filter(|item| meta::label(&item["object"], pre_pull::LABEL).is_none());
+    others.map(|item| change(item, clusters)).collect()
 }
 
 /// Reads an item of a `ChangeList`.
@@ -222,6 +229,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_pods_of_a_pre_pull_fail_no_check() {
+        let item = |name: &str, label: &str| {
+            let object =
+                json!({"kind": "Pod", "metadata": {"name": name, "uid": name, "labels": {label: "x"}}});
+            json!({"cluster": "a", "time": "2027-01-01T00:00:00Z", "matchedBefore": false, "object": object})
+        };
+        let page = json!({"items": [item("pre-pull-1", pre_pull::LABEL), item("web", "app")]});
+        let found = changes(&page, &[("a", "ns-a")].into()).unwrap();
+        assert_eq!(Vec::from_iter(found.iter().map(|change| &change.uid)), ["web"]);
+    }
 
     #[tokio::test]
     async fn a_wave_of_a_thousand_clusters_costs_one_query() {

@@ -12,7 +12,7 @@ use fleet_api::apps::{DESCRIPTIONS, Description};
 use fleet_api::entry::{Digest, Entry};
 use fleet_api::kubernetes::{NAMESPACES, NODES, PODS, SECRETS, SERVICE_ACCOUNTS};
 use fleet_api::names::SYSTEM_NAMESPACE;
-use fleet_api::pre_pull::{LABEL, PrePullPhase, PrePullStatus, Request, Workload};
+use fleet_api::pre_pull::{LABEL, NAME_PREFIX, PrePullPhase, PrePullStatus, Request, Workload};
 use fleet_api::{pause, teams};
 use k8s_client::{Cache, CacheOptions, Changes, Client, DeleteOptions, Error, ListOptions, Patch};
 use machinery::json::text;
@@ -25,7 +25,6 @@ use super::{Deployer, Mode};
 use crate::pre_pull::{self, Slots};
 use crate::{account, team};
 
-const NAME_PREFIX: &str = "pre-pull-";
 /// The delay before a request that has failed, or was refused, is repeated.
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
 
@@ -83,6 +82,8 @@ struct Prepared {
     pod: Value,
     /// The nodes that have one of the workload's pods.
     running: BTreeSet<String>,
+    /// A pull secret that is neither in the version nor in the member. An operator or a hook of the version may create it.
+    absent_secret: Option<String>,
 }
 
 #[derive(Default)]
@@ -263,7 +264,7 @@ impl Deployer {
                         if let Some(prepared) =
                             prepared.filter(|_| refusal.is_none() && slots.has_room(node, &task.prefix))
                         {
-                            match self.create_pod(prepared, &name, meta::name(node)).await {
+                            match self.create_pod(prepared, &name, node).await {
                                 Ok(()) => slots.add(node, &task.prefix, &Progress::Pulling(None)),
                                 Err(error) if has_invalid_image(&error) => {
                                     refusal = Some(Progress::Missing(refused(&Chain(&error).to_string())))
@@ -282,7 +283,8 @@ impl Deployer {
                 if matches!(progress, Progress::Pulled | Progress::Missing(_)) {
                     task.results.insert(name, progress.clone());
                 }
-                pulls.push((meta::name(node), progress));
+                let absent_secret = prepared.and_then(|it| it.absent_secret.as_deref());
+                pulls.push((meta::name(node), pre_pull::excuse_denial(progress, absent_secret)));
             }
             has_failed |= refusal.is_some();
         }
@@ -324,10 +326,13 @@ impl Deployer {
             if has_home { home } else { SYSTEM_NAMESPACE },
             account.unwrap_or_default(),
         );
-        let mut names = Vec::new();
+        let (mut names, mut absent_secret) = (Vec::new(), None);
         for name in pre_pull::secret_names(workload, &account) {
             let mut entries = task.request.secrets.iter().filter_map(|it| Entry::read(it).ok());
             let Some(entry) = entries.find(|it| it.feed().namespace == home && it.feed().name == name) else {
+                if get(&SECRETS, Some(home), name).await?.is_none() {
+                    absent_secret = Some(format!("{home}/{name}"));
+                }
                 names.extend(has_home.then(|| name.to_owned()));
                 continue;
             };
@@ -349,6 +354,7 @@ impl Deployer {
             namespace: namespace.to_owned(),
             client,
             pod,
+            absent_secret,
         })
     }
 
@@ -373,11 +379,14 @@ impl Deployer {
         Ok(alive.map(|it| text(&it["spec"]["nodeName"]).to_owned()).collect())
     }
 
-    async fn create_pod(&self, prepared: &Prepared, name: &str, node: &str) -> Result<(), Error> {
+    async fn create_pod(&self, prepared: &Prepared, name: &str, node: &Value) -> Result<(), Error> {
         let Prepared {
             client, namespace, ..
         } = prepared;
-        let [free, sized] = pre_pull::pod_specs(&prepared.pod, node).map(|it| json!({"spec": it}));
+        // `kubectl drain` refuses to evict a pod without a controller.
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": meta::name(node), "uid": meta::uid(node), "controller": true});
+        let specs = pre_pull::pod_specs(&prepared.pod, meta::name(node));
+        let [free, sized] = specs.map(|spec| json!({"metadata": {"ownerReferences": [owner]}, "spec": spec}));
         match self.create_own(client, &PODS, namespace, name, free).await {
             Err(error) if error.api().is_some() => {
                 self.create_own(client, &PODS, namespace, name, sized).await
@@ -395,7 +404,8 @@ impl Deployer {
         mut object: Value,
     ) -> Result<(), Error> {
         (object["apiVersion"], object["kind"]) = (json!(resource.api_version()), json!(resource.kind));
-        object["metadata"] = json!({"name": name, "labels": {LABEL: self.config.namespace}});
+        object["metadata"]["name"] = json!(name);
+        object["metadata"]["labels"] = json!({LABEL: self.config.namespace});
         match client.create(resource, Some(namespace), &object).await {
             Err(error) if !error.is_already_exists() => Err(error),
             Ok(_) | Err(_) => Ok(()),

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::gates::Gate;
-use super::member::Member;
+use super::member::{Member, Stage};
 use super::reconciler::Reconciler;
 use crate::sync;
 
@@ -131,6 +131,27 @@ impl Reconciler<'_> {
         is_waiting
     }
 
+    /// Returns since when a member has been unable to pull. One that was updated at its deadline stays marked until it is available.
+    fn stalled_since(&self, member: usize, attempt: Option<&str>, target: &str) -> Option<Timestamp> {
+        let it = &self.members[member];
+        if attempt.is_none() {
+            let lacks_images = |_: &Timestamp| {
+                let is_pulled = self
+                    .pull_status(member)
+                    .is_some_and(|status| status.phase == PrePullPhase::Pulled);
+                self.spec.pre_pull
+                    && it.is_at(target)
+                    && !is_pulled
+                    && self.stage(member, target) != Stage::Available
+            };
+            return it.pull_stalled_since.filter(lacks_images);
+        }
+        let since = it
+            .pull_stalled_since
+            .filter(|_| it.pre_pull.as_deref() == attempt);
+        self.is_stalled(member).then(|| since.unwrap_or(self.now()))
+    }
+
     /// Starts and cancels pulls, and records their progress. It follows the waves, which may have started in this reconcile.
     pub(super) fn track_pulls(&mut self, target: &str) {
         let attempt = self.pull_attempt();
@@ -144,9 +165,7 @@ impl Reconciler<'_> {
                 let it = &self.members[member];
                 let pulls = has_begun && self.pulls_first(member) && !it.is_at(target) && !it.is_paused;
                 let pre_pull = attempt.clone().filter(|_| pulls);
-                let since = it.pull_stalled_since.filter(|_| it.pre_pull == pre_pull);
-                let since =
-                    (pre_pull.is_some() && self.is_stalled(member)).then(|| since.unwrap_or(self.now()));
+                let since = self.stalled_since(member, pre_pull.as_deref(), target);
                 let entry = attempt.as_ref().and_then(|_| self.pull_entry(member));
                 // A new Rollout assigns the version that its clusters run already, which is no update.
                 let before = it.base.as_deref().and_then(|it| BaseState::of(it).version());
@@ -154,7 +173,7 @@ impl Reconciler<'_> {
                 let is_pulled = self
                     .pull_status(member)
                     .is_some_and(|it| it.phase == PrePullPhase::Pulled);
-                pulled += usize::from(is_pulled || it.is_at(target));
+                pulled += usize::from(is_pulled || (it.is_at(target) && since.is_none()));
                 if it.is_at(target) && was_behind && !it.descriptions.is_empty() {
                     unpulled.extend(entry.iter().filter_map(|it| Some((member, it.message.clone()?))));
                 }

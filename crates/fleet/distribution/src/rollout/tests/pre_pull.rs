@@ -126,7 +126,12 @@ fn a_stalled_pull_delays_its_cluster_only_until_the_deadline() {
         fleet.warnings(),
         "updating a without all images pulled; a: node x"
     );
+    for _ in 0..2 {
+        fleet.reconcile_rollout();
+        assert_eq!(fleet.rollout()["status"]["waves"][0]["pulled"], 1);
+    }
     fleet.check("Complete 1/1 2/2 a=2 b=2");
+    assert_eq!(fleet.rollout()["status"]["waves"][0]["pulled"], 2);
 }
 
 #[test]
