@@ -70,6 +70,21 @@ pub(super) fn ready_container(site: &Site, pod: &str) -> Value {
     pod["status"]["containerStatuses"][0]["containerID"].clone()
 }
 
+fn assert_endpoints_stay_ready(site: &Site) {
+    // The new port shows that the slice was written after the Pods were marked.
+    site.kubectl.run(r#"patch service till --type=json -p '[{"op":"replace","path":"/spec/ports/0/targetPort","value":81}]'"#);
+    let slices = site.await_object("endpointslices -l kubernetes.io/service-name=till", |it| {
+        let mut all = it["items"].as_array().into_iter().flatten();
+        all.all(|slice| slice["ports"][0]["port"] == 81) && it["items"][0]["endpoints"][1].is_object()
+    });
+    for index in 0..2 {
+        assert_eq!(
+            slices["items"][0]["endpoints"][index]["conditions"]["ready"], true,
+            "{slices}"
+        );
+    }
+}
+
 #[test]
 fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     let test = "pools::real_nodes::converted_nodes_keep_their_pods_through_an_outage_and_are_reverted";
@@ -138,18 +153,7 @@ fn converted_nodes_keep_their_pods_through_an_outage_and_are_reverted() {
     site.await_object("events --field-selector=reason=TaintManagerEviction", |it| {
         it.to_string().contains("Cancelling deletion of Pod default/b")
     });
-    // The new port shows that the slice was written after the Pods were marked.
-    site.kubectl.run(r#"patch service till --type=json -p '[{"op":"replace","path":"/spec/ports/0/targetPort","value":81}]'"#);
-    let slices = site.await_object("endpointslices -l kubernetes.io/service-name=till", |it| {
-        let mut all = it["items"].as_array().into_iter().flatten();
-        all.all(|slice| slice["ports"][0]["port"] == 81) && it["items"][0]["endpoints"][1].is_object()
-    });
-    for index in 0..2 {
-        assert_eq!(
-            slices["items"][0]["endpoints"][index]["conditions"]["ready"], true,
-            "{slices}"
-        );
-    }
+    assert_endpoints_stay_ready(site);
     contains(
         &machines[0].run("tombolo-node edge status").to_lowercase(),
         &["offline"],
