@@ -170,6 +170,25 @@ const CONDITIONS: &[Condition] = &[
         ..PROBLEM
     },
     Condition {
+        name: "proxy-program-removed",
+        cause: |shop| change(shop, "rm /usr/local/bin/tombolo-edge"),
+        finding: "/usr/local/bin/tombolo-edge",
+        booted: "logged '10261: connect: connection refused'; ! test -e /usr/local/bin/tombolo-edge",
+        ..PROBLEM
+    },
+    Condition {
+        name: "kubelet-flags-reset",
+        cause: |shop| {
+            change(
+                shop,
+                "sed -i 's/ --kubeconfig=[^\"]*//' /var/lib/kubelet/kubeadm-flags.env",
+            )
+        },
+        finding: "kubeadm-flags.env",
+        booted: "logged 'dial tcp 10.77.0.1:'",
+        ..PROBLEM
+    },
+    Condition {
         name: "kubelet-not-enabled",
         cause: |shop| change(shop, "systemctl disable kubelet"),
         finding: "kubelet",
