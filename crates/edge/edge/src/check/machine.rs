@@ -18,6 +18,7 @@ use super::Trigger;
 use super::cri::Cri;
 
 const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
+const MAX_LINKS: usize = 8;
 /// How long the container runtime may take to answer.
 const CRI_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -295,16 +296,16 @@ fn words(file: &Path) -> Vec<String> {
 /// The program and the kubeconfig in a process's command line, if they are gone or empty.
 fn missing_files(process: &Path) -> Vec<String> {
     let command = KubeletFlags(words(&process.join("cmdline")));
+    let in_root = |path: &Path| Some(process.join("root").join(path.strip_prefix("/").ok()?));
+    // The kernel would resolve an absolute link in this process's root, which differs in a pod.
+    let follow = |path: &PathBuf| in_root(&fs::read_link(path).ok()?);
     let is_missing = |path: &&str| {
-        let metadata = path
-            .strip_prefix('/')
-            .map(|path| process.join("root").join(path).metadata());
-        metadata.is_some_and(|metadata| {
-            metadata.map_or_else(
-                |error| error.kind() == ErrorKind::NotFound,
-                |file| file.len() == 0,
-            )
-        })
+        let links = std::iter::successors(in_root(Path::new(path)), follow);
+        match links.take(MAX_LINKS).last().map(fs::metadata) {
+            Some(Ok(file)) => file.len() == 0,
+            Some(Err(error)) => error.kind() == ErrorKind::NotFound,
+            None => false,
+        }
     };
     let paths = command
         .0
@@ -444,10 +445,11 @@ mod tests {
             ),
             ("environ", &format!("A=b\0{arguments}\0")),
             (&file, arguments),
-            ("root/kubelet", "ELF"),
+            ("root/opt/kubelet", "ELF"),
             ("root/proxy.conf", "{}"),
         ]);
         let kubelet = Kubelet::find(proc.path()).unwrap();
+        link(&kubelet.path("/kubelet"), Path::new("/opt/kubelet")).unwrap();
         let state = || {
             (
                 kubelet.has_lost_redirect(),
@@ -457,7 +459,7 @@ mod tests {
         assert_eq!(state(), (false, String::new()));
         write(&kubelet.path(KUBEADM_FLAGS), format!("# {arguments}").as_bytes()).unwrap();
         write(&kubelet.path("/proxy.conf"), b"").unwrap();
-        fs::remove_file(kubelet.path("/kubelet")).unwrap();
+        fs::remove_file(kubelet.path("/opt/kubelet")).unwrap();
         assert_eq!(state(), (true, "/kubelet /proxy.conf".to_owned()));
     }
 
