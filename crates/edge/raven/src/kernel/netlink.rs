@@ -391,7 +391,7 @@ fn parse_route(message: &RouteMessage) -> Option<((u32, Ipv4Net), Route, u32)> {
 }
 
 fn route_message(table: u32, subnet: Ipv4Net, route: &Route, link: u32) -> RouteMessage {
-    let builder = RouteMessageBuilder::<Ipv4Addr>::new()
+    let builder = RouteMessageBuilder::<Ipv4Addr>::new_static()
         .table_id(table)
         .output_interface(link);
     let mut builder = builder.destination_prefix(subnet.addr(), subnet.prefix_len());
