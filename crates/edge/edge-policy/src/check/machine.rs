@@ -1,9 +1,13 @@
 //! What the check knows about the machine, and how the kubelet's configuration is put together. The check `boot`.
 
+use machinery::json::{items, text};
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
-use super::{CheckInput, Disks, Findings, NetworkPlugin, Runtime, Verdict};
+use super::{CheckInput, Disks, Findings, NetworkPlugin, Runtime, Verdict, pod_name};
+
+/// The directories that are empty after a reboot.
+const VOLATILE_DIRECTORIES: [&str; 4] = ["/run/", "/var/run/", "/tmp/", "/dev/shm/"];
 
 /// The facts of the machine, each with the reason if it is unknown.
 #[derive(Debug, Clone, PartialEq)]
@@ -86,7 +90,35 @@ pub(super) fn check_boot(input: &CheckInput<'_>) -> Findings {
             )),
         },
     );
-    findings.collect()
+    findings
+        .chain(input.pods().flat_map(|pod| volatile_host_paths(&pod)))
+        .collect()
+}
+
+/// Reports the hostPath volumes that must exist for a pod to start, and that a reboot removes.
+fn volatile_host_paths(pod: &Value) -> Findings {
+    let volumes = items(&pod["spec"]["volumes"]).map(|volume| &volume["hostPath"]);
+    let required = volumes.filter(|volume| matches!(text(&volume["type"]), "Directory" | "File"));
+    let is_volatile = |path: &&str| {
+        VOLATILE_DIRECTORIES
+            .iter()
+            .any(|prefix| path.strip_prefix(prefix).is_some_and(|rest| !rest.is_empty()))
+    };
+    let finding = |path| {
+        let remedy = "unless a service creates it at boot, use the type DirectoryOrCreate or FileOrCreate";
+        (
+            Verdict::Unknown,
+            format!(
+                "{} needs the hostPath {path}, which a reboot removes: {remedy}",
+                pod_name(pod)
+            ),
+        )
+    };
+    required
+        .map(|volume| text(&volume["path"]))
+        .filter(is_volatile)
+        .map(finding)
+        .collect()
 }
 
 /// The kubelet's command line.

@@ -539,3 +539,22 @@ fn reports_addresses_services_and_clients_that_would_not_come_back() {
         ]
     );
 }
+
+#[test]
+fn a_required_host_path_that_a_reboot_removes_is_unknown() {
+    for (path, kind, expected) in [
+        (
+            "/run/printer",
+            "Directory",
+            "Unknown boot: pod shop/p needs the hostPath /run/printer",
+        ),
+        ("/tmp/license", "File", "Unknown boot"),
+        ("/run/printer", "DirectoryOrCreate", ""),
+        ("/run/containerd/containerd.sock", "Socket", ""),
+        ("/run/", "Directory", ""),
+        ("/runtime/data", "Directory", ""),
+    ] {
+        let patch = json!({"pod": {"spec": {"volumes": [{"hostPath": {"path": path, "type": kind}}]}}});
+        assert_finding(&failed_findings(&patch, |_| {}), expected);
+    }
+}
