@@ -6,6 +6,7 @@ mod compare;
 mod expression;
 mod filter;
 mod find;
+mod format;
 pub mod fuzz;
 mod history;
 mod image;
@@ -32,6 +33,7 @@ pub use compare::{Comparison, QUANTITY, TIMESTAMP, VERSION};
 pub use expression::{Column, Operand, Predicate};
 pub use filter::{Clause, Condition, Filter, Pattern, Test, parse_number, text_of, without_nul};
 pub use find::{Attribute, PathSegment, find_query, needs_cluster_labels};
+pub use format::{Format, MAX_SERIES};
 pub use history::{Period, duration_micros, remove_volatile_fields};
 pub use image::{ImageFilter, ImagePattern, images, normalized_image};
 pub use kinds::Kinds;
@@ -69,6 +71,8 @@ pub struct Query {
     pub fields_to_check: Vec<Clause>,
     /// The response is the number of objects for each combination of these attributes.
     pub count_by: Vec<Attribute>,
+    /// The form of the response.
+    pub format: Format,
     /// The attributes that the client reads from the returned objects, for example to sort them.
     pub client_attributes: Vec<Attribute>,
     /// The client compares whole objects between clusters.

@@ -5,8 +5,8 @@ use machinery::selector::{LabelOp, LabelRequirement};
 
 use crate::selector::{self, Requirement};
 use crate::{
-    Attribute, Filter, Order, OwnerDirection, OwnerSearch, OwnerStart, Pattern, Query, ResourceFilter, Test,
-    find, invalid_parameter, order, time, where_sql,
+    Attribute, Filter, Format, Order, OwnerDirection, OwnerSearch, OwnerStart, Pattern, Query,
+    ResourceFilter, Test, find, invalid_parameter, order, time, where_sql,
 };
 
 const SEARCH_LABEL_PREFIX: &str = "search.clusterpedia.io/";
@@ -70,7 +70,9 @@ impl Query {
             labels,
         };
         let remaining_count = options.flag("withRemainingCount", "with-remaining-count")?;
-        let (terms, mut fields) = find::parse(first_value(parameters, "q").unwrap_or_default(), context)?;
+        let format = Format::parse(parameters)?;
+        let text = first_value(parameters, "q").unwrap_or_default();
+        let (terms, mut fields) = find::parse(text, context, format)?;
         let mut attributes = |name| match first_value(parameters, name) {
             Some(text) => {
                 Attribute::list(text, &mut fields).map_err(|problem| invalid_parameter(name, text, problem))
@@ -92,6 +94,7 @@ impl Query {
             filters: options.filters(context, terms)?,
             fields_to_check: if is_resumed { Vec::new() } else { fields },
             count_by,
+            format,
             client_attributes,
             is_comparison: first_value(parameters, "compare").is_some_and(is_true),
             where_sql: where_sql::parse(parameters, context)?,
@@ -99,9 +102,7 @@ impl Query {
             ..Self::default()
         };
         query.warnings = options.unknown_labels();
-        query.warnings.extend(find::lookalike_warnings(
-            first_value(parameters, "q").unwrap_or_default(),
-        ));
+        query.warnings.extend(find::lookalike_warnings(text));
         query
             .warnings
             .extend(query.where_sql.as_ref().and_then(where_sql::rounding_warning));

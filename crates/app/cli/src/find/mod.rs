@@ -5,6 +5,7 @@ mod count;
 mod history;
 mod list;
 mod print;
+mod scrape;
 #[cfg(test)]
 mod tests;
 
@@ -79,6 +80,9 @@ pub async fn find(
         reverse: options.reverse,
     });
     match &options.mode {
+        _ if options.output == Output::Prometheus => {
+            scrape::print_config(hub, &mut search, options, out).await?
+        }
         Mode::List => {
             let mut objects = search.list(order, options.limit).await?;
             limit(hub, options, &mut objects);

@@ -16,6 +16,8 @@ pub enum Output {
     Format(Format),
     /// The wide table, as in RFC 4180.
     Csv,
+    /// The Prometheus configuration that scrapes a count.
+    Prometheus,
 }
 
 impl Default for Output {
@@ -30,10 +32,17 @@ impl FromStr for Output {
     fn from_str(text: &str) -> Result<Self, Error> {
         if text == "csv" {
             return Ok(Self::Csv);
+        } else if text == "prometheus" {
+            return Ok(Self::Prometheus);
         }
-        let with_csv =
-            |error: Error| Error::Usage(error.to_string().replace("wide, json", "wide, csv, json"));
-        text.parse().map(Self::Format).map_err(with_csv)
+        let with_own_formats = |error: Error| {
+            Error::Usage(
+                error
+                    .to_string()
+                    .replace("wide, json", "wide, csv, prometheus, json"),
+            )
+        };
+        text.parse().map(Self::Format).map_err(with_own_formats)
     }
 }
 
@@ -119,7 +128,7 @@ impl<'a> Printer<'a> {
                 self.rows(out, &header, custom_rows(columns, &values))
             }
             Output::Format(format) => print_objects(out, format, values, is_single),
-            Output::Csv => print_objects(out, &Format::Json, values, is_single),
+            Output::Csv | Output::Prometheus => print_objects(out, &Format::Json, values, is_single),
         }
     }
 }
@@ -131,6 +140,6 @@ mod tests {
     #[test]
     fn the_unknown_format_error_mentions_csv() {
         let error = "tsv".parse::<Output>().expect_err("no such format").to_string();
-        assert!(error.contains("wide, csv, json"), "{error}");
+        assert!(error.contains("wide, csv, prometheus, json"), "{error}");
     }
 }

@@ -60,7 +60,8 @@ pub(crate) struct FindArgs {
     /// Print tables without a header.
     #[arg(long)]
     pub(crate) no_headers: bool,
-    /// How to print: table, wide, csv, json, yaml, name, jsonpath=TEMPLATE, custom-columns=HEADER:PATH,….
+    /// How to print: table, wide, csv, json, yaml, name, jsonpath=TEMPLATE, custom-columns=HEADER:PATH,…. With
+    /// --count-by, prometheus prints the configuration that scrapes the counts.
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     pub(crate) output: cli::FindOutput,
     #[command(flatten)]

@@ -18,7 +18,7 @@ pub(crate) use self::lookalike::lookalike_warnings;
 pub use self::words::find_query;
 use self::words::{Token, tokenize};
 use crate::parameters::{Context, first_value};
-use crate::{Clause, Filter, Pattern, Test, invalid_parameter};
+use crate::{Clause, Filter, Format, Pattern, Test, invalid_parameter};
 
 const MAX_DEPTH: usize = 8;
 
@@ -31,7 +31,11 @@ pub fn needs_cluster_labels(parameters: &[(String, String)]) -> bool {
 }
 
 /// Parses a query into the filters, and the fields that must be checked.
-pub(crate) fn parse(text: &str, context: &Context<'_>) -> Result<(Vec<Filter>, Vec<Clause>), ApiError> {
+pub(crate) fn parse(
+    text: &str,
+    context: &Context<'_>,
+    format: Format,
+) -> Result<(Vec<Filter>, Vec<Clause>), ApiError> {
     let tokens = tokenize(text).map_err(|problem| invalid_parameter("q", text, problem))?;
     if tokens.is_empty() {
         return Ok(Default::default());
@@ -47,6 +51,7 @@ pub(crate) fn parse(text: &str, context: &Context<'_>) -> Result<(Vec<Filter>, V
     let mut parser = Parser {
         text,
         context,
+        format,
         tokens: tokens.into_iter().peekable(),
         fields: Vec::new(),
     };
@@ -71,6 +76,7 @@ impl AndOperand {
 struct Parser<'a> {
     text: &'a str,
     context: &'a Context<'a>,
+    format: Format,
     tokens: Peekable<IntoIter<Token<'a>>>,
     fields: Vec<Clause>,
 }
@@ -106,7 +112,7 @@ impl Parser<'_> {
         }
         match self.tokens.next() {
             Some(Token::Term(term)) => term
-                .to_operand(self.context, &mut self.fields)
+                .to_operand(self.context, self.format, &mut self.fields)
                 .map_err(|problem| invalid_parameter("q term", term.text, problem)),
             Some(Token::Open) => self.parse_group(depth + 1).map(AndOperand::Filters),
             Some(Token::Not) => {

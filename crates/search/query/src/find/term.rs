@@ -12,7 +12,7 @@ use super::words::{Symbol, Term, symbols_to_string};
 use crate::check::is_similar;
 use crate::parameters::Context;
 use crate::{
-    Clause, Comparison, Condition, FieldPath, Filter, ImageFilter, ImagePattern, Pattern, Test, time,
+    Clause, Comparison, Condition, FieldPath, Filter, Format, ImageFilter, ImagePattern, Pattern, Test, time,
 };
 
 const KEYWORDS: [&str; 10] = [
@@ -79,6 +79,7 @@ impl Term<'_> {
     pub(super) fn to_operand(
         &self,
         context: &Context<'_>,
+        format: Format,
         fields: &mut Vec<Clause>,
     ) -> Result<AndOperand, String> {
         let filter_operand =
@@ -128,7 +129,7 @@ impl Term<'_> {
                 _ => return Err("no name has a slash: write TYPE/NAME, image:REFERENCE or label:KEY".into()),
             },
             Some("cluster") if self.selects_clusters_by_label() => {
-                clusters_by_label(value, negated, context)?
+                clusters_by_label(value, negated, context, format)?
             }
             Some(key @ ("cluster" | "ns" | "namespace" | "name" | "status"))
                 if matches!(value, [('<' | '>', false), ..]) =>
@@ -291,7 +292,12 @@ fn label_filter(value: &[Symbol]) -> Result<Filter, String> {
 }
 
 /// The clusters whose labels match, by name.
-fn clusters_by_label(value: &[Symbol], negated: bool, context: &Context<'_>) -> Result<Filter, String> {
+fn clusters_by_label(
+    value: &[Symbol],
+    negated: bool,
+    context: &Context<'_>,
+    format: Format,
+) -> Result<Filter, String> {
     let selector = label_filter(value)?;
     let matching = |test: &Test| -> Vec<Pattern> {
         let clusters = context.cluster_labels.iter();
@@ -301,6 +307,13 @@ fn clusters_by_label(value: &[Symbol], negated: bool, context: &Context<'_>) -> 
             .collect()
     };
     let names = matching(&selector.test);
+    if format == Format::Prometheus {
+        // `Any` keeps a selection that has become empty from being rejected as a contradiction of another term.
+        return Ok(Filter {
+            negated: selector.negated,
+            test: Test::Any(vec![Test::Cluster(names).into()]),
+        });
+    }
     if names.is_empty() && negated == selector.negated {
         return Err("no cluster has such a label".into());
     }

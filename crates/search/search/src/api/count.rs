@@ -6,12 +6,12 @@ use http::Response;
 use kube_http::negotiate::Encoding;
 use kube_http::{Body, respond};
 use machinery::ApiError;
-use query::{PagePosition, Query};
+use query::{Format, PagePosition, Query};
 use serde_json::json;
 
 use super::collections::SEARCHED_CLUSTERS_ANNOTATION;
 use super::coverage::Coverage;
-use super::{API_VERSION, SearchRequest, storage_error};
+use super::{API_VERSION, SearchRequest, metrics, storage_error};
 
 /// Rejects `countBy` on endpoints that do not support it and would return a plain list.
 pub(super) fn reject_if_requested(query: &Query) -> Result<(), ApiError> {
@@ -42,6 +42,10 @@ pub(super) async fn get(
         )));
     }
     let counts = request.api.catalog.count(query).await.map_err(storage_error)?;
+    if query.format == Format::Prometheus {
+        let count_by = parameters.get("countBy").unwrap_or_default();
+        return metrics::get(request, count_by, counts, coverage).await;
+    }
     let mut groups = Vec::from_iter(counts.groups);
     groups.sort_by_key(|(_, count)| Reverse(*count));
     // 50,000 groups use far less memory as serialized text than as `Value`s.

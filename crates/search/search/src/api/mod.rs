@@ -13,6 +13,7 @@ mod forward;
 mod history;
 mod item;
 mod list;
+mod metrics;
 mod restore;
 mod review;
 mod watch;
@@ -35,7 +36,7 @@ use kube_http::present::Presenter;
 use kube_http::table::RowKind;
 use kube_http::{Body, GroupHandler, RequestInfo, UserInfo, respond};
 use machinery::{ApiError, ApiResource, Reason, meta};
-use query::{Grant, Gvr, Period, Query, ResourceFilter};
+use query::{Format, Grant, Gvr, Period, Query, ResourceFilter};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
@@ -421,7 +422,10 @@ impl Server {
         let mut query = self
             .parse(parameters.pairs(), &visible_clusters, None, None)
             .await?;
-        let accepted = accepted_format(&headers, false)?;
+        let accepted = match query.format {
+            Format::Object => accepted_format(&headers, false)?,
+            Format::Prometheus => Accepted::default(),
+        };
         query.resources = resources;
         query.only_metadata |= accepted.form != Form::Object;
         let served_gvr = collections::compared_resource(&query);
@@ -484,9 +488,12 @@ impl Server {
         let cluster_labels = self.cluster_labels(parameters, visible_clusters).await?;
         let gates = self.config.gates;
         let unknown_kind_advice = std::cell::OnceCell::new();
+        let format = Format::parse(parameters)?;
         let kinds = |word: &str| {
-            let resources = visible_clusters.resolve_kind(word);
-            if resources.is_empty() {
+            let mut resources = visible_clusters.resolve_kind(word);
+            if resources.is_empty() && format == Format::Prometheus {
+                resources.push(metrics::unknown_kind(word));
+            } else if resources.is_empty() {
                 unknown_kind_advice.get_or_init(|| coverage::sync_advice_for_kind(word));
             }
             resources
@@ -523,7 +530,7 @@ impl SearchRequest {
             .collect();
         if let Some(name) = unknown_clusters
             .first()
-            .filter(|_| unknown_clusters.len() == named_clusters.len())
+            .filter(|_| unknown_clusters.len() == named_clusters.len() && self.query.format == Format::Object)
         {
             return Err(unknown_cluster(name));
         }
@@ -533,7 +540,10 @@ impl SearchRequest {
             .collect();
         let unknown_clusters: Vec<String> = unknown_clusters.into_iter().map(str::to_owned).collect();
         self.query.grants = self.grants(&self.visible_clusters, cluster_access).await?;
-        self.check_fields().await?;
+        // A scrape reports the result of this check as a gauge.
+        if self.query.format == Format::Object {
+            self.check_fields().await?;
+        }
         self.user_grants.clone_from(&self.query.grants);
         let mut coverage = coverage::compute(&self.visible_clusters, &self.query, self.served_gvr.as_ref());
         coverage.in_scope_count += unknown_clusters.len();

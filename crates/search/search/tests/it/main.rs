@@ -9,6 +9,7 @@ mod coverage;
 mod fleet;
 mod forward;
 mod history;
+mod metrics;
 mod queries;
 mod sync;
 mod teams;

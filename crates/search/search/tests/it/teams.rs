@@ -21,7 +21,7 @@ const SERVICE_ACCOUNT_USER: &str = "system:serviceaccount:web:robot";
 
 /// Starts a hub with the Team `shop`, which owns the namespace `web` in cluster `a`. Its spec also lists `db`, but its
 /// status does not. Cluster `b` is a fleet member with other labels, and `c` is not a fleet member.
-async fn start_hub() -> Host {
+pub(crate) async fn start_hub() -> Host {
     let (mut host, a, b) = two_members().await;
     host.import("c", &b).await;
     let secrets = ApiResource::namespaced("", "v1", "secrets", "Secret");
@@ -69,7 +69,7 @@ async fn start_hub() -> Host {
     host
 }
 
-fn rules() -> AccessRules {
+pub(crate) fn rules() -> AccessRules {
     let mut rules = vec![
         ["admin", "", "", "", ""],
         ["member", "get", "sockets/proxy", "", ""],
