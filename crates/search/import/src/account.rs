@@ -63,6 +63,15 @@ pub(crate) fn renew_at(cluster: &Value) -> Option<Timestamp> {
     meta::annotation(cluster, RENEW_AT_ANNOTATION)?.parse().ok()
 }
 
+/// Returns a PediaCluster without the annotations of an account.
+pub(crate) fn without_annotations(mut cluster: Value) -> Value {
+    if let Some(Value::Object(annotations)) = cluster.pointer_mut("/metadata/annotations") {
+        annotations.remove(RENEW_AT_ANNOTATION);
+        annotations.remove(ACCOUNT_HASH_ANNOTATION);
+    }
+    cluster
+}
+
 /// Reduces a PediaCluster's status to the member's authentication and authorization errors. If there are no such
 /// errors, the status is removed. The informer then ignores all other status updates.
 pub(crate) fn keep_only_auth_errors(cluster: &mut Value) {

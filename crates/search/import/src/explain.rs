@@ -184,7 +184,7 @@ impl Explanation {
         }
         match plan.step {
             LifecycleStep::Create(cluster) => {
-                if !spec.rules.admin_kube_config.is_empty() {
+                if account::renew_at(&cluster).is_some() {
                     let namespace = account::NAMESPACE;
                     self.write_line(&format!(
                         "  Creates a read-only ServiceAccount in the cluster's namespace {namespace}."

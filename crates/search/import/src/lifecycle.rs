@@ -308,6 +308,8 @@ fn plan_update(
 }
 
 /// With an `adminKubeConfig`, replaces the endpoint and the credentials of `desired` by those of the read-only account.
+/// There is no account if `adminKubeConfig` renders nothing and `template` renders a credential. If neither renders one,
+/// the step fails, so that an emptied Secret does not remove a working token.
 fn with_account(
     inputs: &PlanInputs<'_>,
     template_data: &TemplateData,
@@ -318,12 +320,22 @@ fn with_account(
     if template.is_empty() {
         return Ok(step(desired));
     }
+    let invalid = Problem::with_reason("InvalidAdminKubeConfig");
+    let text = render("adminKubeConfig", template, template_data).map_err(&invalid)?;
+    if text.trim().is_empty() {
+        let spec = &render_template(&inputs.spec.rules, template_data)?["spec"];
+        if ["kubeconfig", "tokenData", "keyData"]
+            .iter()
+            .any(|field| spec[field].is_string())
+        {
+            return Ok(step(account::without_annotations(desired)));
+        }
+    }
     let shared = Some(PediaCluster::view(&desired).spec().sync_resources_ref_name())
         .filter(|name| !name.is_empty())
         .and_then(inputs.cluster_sync_resources);
-    let request = render("adminKubeConfig", template, template_data)
-        .and_then(|text| account::AccountRequest::new(&text, &desired, shared.as_deref(), inputs.config))
-        .map_err(Problem::with_reason("InvalidAdminKubeConfig"))?;
+    let request =
+        account::AccountRequest::new(&text, &desired, shared.as_deref(), inputs.config).map_err(invalid)?;
     let current = inputs
         .cluster
         .and_then(|it| request.current_token(it, inputs.now));
