@@ -30,3 +30,18 @@ spec:
   creationCondition: |
     {{ $data := .references.deployer.data }}
     {{ if and .source.status.readyz (get $data "apiserver-advertise-url") (get $data "ca.crt") }} true {{ end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: tombolo-import-clusternet
+rules:
+  - {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: tombolo-import-clusternet
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: tombolo-import-clusternet}
+subjects:
+  - {kind: ServiceAccount, namespace: clusterpedia-system, name: tombolo-search}

@@ -10,7 +10,7 @@ use crate::{Error, Source, read};
 /// The files of `tombolo import test`.
 #[derive(Debug, Clone)]
 pub struct ImportFiles {
-    /// ClusterImportPolicies.
+    /// ClusterImportPolicies. RBAC objects beside them are skipped.
     pub policies: Vec<Source>,
     /// Objects of the policies' source resource.
     pub sources: Vec<Source>,
@@ -23,7 +23,12 @@ pub struct ImportFiles {
 /// # Errors
 /// When a file cannot be read or has no object; [`Error::Failed`] if a policy is invalid or a template fails.
 pub fn import_test(files: &ImportFiles, options: ExplainOptions, out: &mut dyn Write) -> Result<(), Error> {
-    let policies = read_non_empty("--filename", &files.policies)?;
+    let mut policies = read_non_empty("--filename", &files.policies)?;
+    // A policy's file may also grant its permissions. A file with nothing else fails below.
+    let is_rbac = |object: &Value| machinery::meta::gvk(object).group == "rbac.authorization.k8s.io";
+    if !policies.iter().all(is_rbac) {
+        policies.retain(|object| !is_rbac(object));
+    }
     let sources = read_non_empty("--source", &files.sources)?;
     let references = read(&files.references)?;
     let mut failed = Vec::new();
@@ -91,6 +96,8 @@ mod tests {
             matches!(result, Err(Error::Failed(_))) && text.contains("spec.template: line 3"),
             "{text}"
         );
+        let (_, only_rbac) = POLICY.split_once("---").unwrap();
+        assert!(matches!(run(only_rbac, MEMBER).0, Err(Error::Failed(_))));
         assert!(matches!(run(POLICY, "").0, Err(Error::Usage(_))));
     }
 }

@@ -12,12 +12,12 @@ use testplane::{START_TIME, TestPlane};
 
 use crate::fixture::{Fixture, ROLES, SECRETS, base64, grant, install_crd, policy, start_plane};
 
-const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
+pub(crate) const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 const NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
 const ACCOUNTS: ApiResource = ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
 
 /// Starts a member, and returns it with its administrator's kubeconfig.
-async fn start_member(env: &Env) -> (TestPlane, Value) {
+pub(crate) async fn start_member(env: &Env) -> (TestPlane, Value) {
     let member = start_plane(env).await;
     member
         .create(
@@ -59,7 +59,7 @@ async fn start_member(env: &Env) -> (TestPlane, Value) {
     (member, kubeconfig)
 }
 
-fn kubeconfig_of(cluster: &Value) -> Value {
+pub(crate) fn kubeconfig_of(cluster: &Value) -> Value {
     serde_json::from_slice(
         &STANDARD
             .decode(cluster["spec"]["kubeconfig"].as_str().unwrap())
@@ -77,7 +77,7 @@ async fn client_of(cluster: &Value) -> Client {
         .client
 }
 
-async fn may_list(cluster: &Value, resource: &ApiResource) -> bool {
+pub(crate) async fn may_list(cluster: &Value, resource: &ApiResource) -> bool {
     client_of(cluster)
         .await
         .list(resource, None, &ListOptions::default())

@@ -27,7 +27,8 @@ const CRDS: ApiResource = ApiResource::cluster(
     "CustomResourceDefinition",
 );
 pub(crate) const ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
-const BINDINGS: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding");
+pub(crate) const BINDINGS: ApiResource =
+    ApiResource::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding");
 pub(crate) const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
 pub(crate) const USER: &str = "system:serviceaccount:search:import";
 

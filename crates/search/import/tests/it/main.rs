@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod account;
+mod examples;
 mod explain;
 mod fixture;
 mod members;

@@ -1,13 +1,15 @@
-//! Tests of the import policies that Clusterpedia ships, unchanged, and of Tombolo's example policy for Clusternet.
+//! Tests of the import policies that Clusterpedia ships, unchanged.
 
 use machinery::{ApiResource, meta};
-use search_api::{LIFECYCLES, MANAGED_CLUSTERS, PEDIA_CLUSTERS};
+use search_api::{LIFECYCLES, PEDIA_CLUSTERS};
 use serde_json::{Value, json};
 
 use crate::fixture::{Fixture, SECRETS, base64, shipped_policy};
 
-const CAPI: ApiResource = ApiResource::namespaced("cluster.x-k8s.io", "v1beta1", "clusters", "Cluster");
-const KARMADA: ApiResource = ApiResource::cluster("cluster.karmada.io", "v1alpha1", "clusters", "Cluster");
+pub(crate) const CAPI: ApiResource =
+    ApiResource::namespaced("cluster.x-k8s.io", "v1beta1", "clusters", "Cluster");
+pub(crate) const KARMADA: ApiResource =
+    ApiResource::cluster("cluster.karmada.io", "v1alpha1", "clusters", "Cluster");
 
 async fn fixture_with(source: &ApiResource, policy: &Value) -> Fixture {
     let fixture = Fixture::start().await;
@@ -17,7 +19,7 @@ async fn fixture_with(source: &ApiResource, policy: &Value) -> Fixture {
     fixture
 }
 
-fn with_condition(kind: &str, status: &str) -> Value {
+pub(crate) fn with_condition(kind: &str, status: &str) -> Value {
     json!({"status": {"conditions": [{"type": kind, "status": status}]}})
 }
 
@@ -199,40 +201,4 @@ async fn vcluster_and_kubevela_share_secrets_as_their_source() {
             .await_policy_condition(name, "Reconciling=True/ReconcileSourceResourceAndLifecycle")
             .await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn clusternet_members_are_imported_once_ready() {
-    let policy = codec::yaml::parse_one(include_str!(
-        "../../../../../examples/search/clusternet-policy.yaml"
-    ))
-    .unwrap();
-    let fixture = fixture_with(&MANAGED_CLUSTERS, &policy).await;
-    let data = json!({"token": "tok", "ca.crt": "ca", "apiserver-advertise-url": "https://a:6443"});
-    fixture.add_secret("child-cluster-deployer", data).await;
-    fixture
-        .create(
-            &MANAGED_CLUSTERS,
-            Some("default"),
-            &json!({"metadata": {"name": "a"}}),
-        )
-        .await;
-    fixture
-        .await_lifecycle_condition("clusternet-a", "Created=False/WaitCreationCondition")
-        .await;
-    fixture
-        .patch(
-            &MANAGED_CLUSTERS,
-            Some("default"),
-            "a",
-            &json!({"status": {"readyz": true}}),
-        )
-        .await;
-    let cluster = fixture
-        .await_cluster_field("clusternet-a", "apiserver", "https://a:6443")
-        .await;
-    assert_eq!(
-        [&cluster["spec"]["tokenData"], &cluster["spec"]["caData"]],
-        ["dG9r", "Y2E="]
-    );
 }
