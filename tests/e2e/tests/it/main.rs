@@ -33,6 +33,7 @@ mod recovery;
 mod restored_etcd;
 mod rollouts;
 mod search;
+mod search_alerts;
 mod secret_values;
 mod self_registered;
 mod serial;

@@ -301,7 +301,7 @@ impl Drop for Postgres {
     }
 }
 
-fn install(bench: &Bench, host: &Kubectl, port: &str) {
+pub(crate) fn install(bench: &Bench, host: &Kubectl, port: &str) {
     let install = [
         "install",
         "--components",
