@@ -4,6 +4,7 @@ use fleet_api::annotations::{self, KEEP};
 use fleet_api::data::{has_prune_guard, is_marked};
 use fleet_api::retention::{GUARDED, HOLDERS};
 use machinery::{ObjectKey, meta};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{KeepReason, ObjectId};
@@ -53,6 +54,35 @@ pub fn owner(object: &Value) -> Option<ObjectKey> {
     let text = meta::annotation(object, annotations::OWNED_BY_DESCRIPTION)?;
     let (namespace, name) = text.split_once('.')?;
     (!namespace.is_empty() && !name.is_empty()).then(|| ObjectKey::new(namespace, name))
+}
+
+/// The fields that name the object of a last applied configuration. Parsing the rest would allocate the whole object.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Identity {
+    kind: Option<String>,
+    metadata: IdentityMetadata,
+}
+
+#[derive(Default, Deserialize)]
+struct IdentityMetadata {
+    name: Option<String>,
+    namespace: Option<String>,
+}
+
+/// Returns whether an object has the markers of another one, as the copies of Secret replicators, of `kubectl get -o yaml
+/// | kubectl create` and of the Deployment controller do.
+pub fn is_copy(live: &Value) -> bool {
+    let text = meta::annotation(live, annotations::LAST_APPLIED).unwrap_or_default();
+    let source: Identity = serde_json::from_str(text).unwrap_or_default();
+    let fields = [
+        (source.kind, meta::kind(live)),
+        (source.metadata.name, meta::name(live)),
+        (source.metadata.namespace, meta::namespace(live)),
+    ];
+    fields.iter().any(|(source, live)| {
+        !live.is_empty() && source.as_deref().is_some_and(|it| !it.is_empty() && it != *live)
+    })
 }
 
 /// Returns the release that installed an object.

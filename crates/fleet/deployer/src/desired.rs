@@ -1,13 +1,12 @@
 //! The desired state of an object in a member, and the marker annotations that the deployer adds to it. Pure.
 
-use deletion::marks::Origin;
+use deletion::marks::{Origin, is_copy};
 use distribution::render::base::base_name;
 use fleet_api::entry::Digest;
 use fleet_api::{annotations, labels, secret};
 use k8s_client::ObjectKey;
 use machinery::json::serialize;
 use machinery::meta;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::fields;
@@ -221,34 +220,9 @@ pub(crate) fn exposes_values(live: &Value) -> bool {
     is_secret(live) && redacted(&last_applied(live)).is_some()
 }
 
-/// The fields that name the object of a last applied configuration. Parsing the rest would allocate the whole object.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Identity {
-    kind: Option<String>,
-    metadata: IdentityMetadata,
-}
-
-#[derive(Default, Deserialize)]
-struct IdentityMetadata {
-    name: Option<String>,
-    namespace: Option<String>,
-}
-
-/// Removes the markers from an object that was copied from an applied one, as Secret replicators, `kubectl get -o yaml
-/// | kubectl create` and the Deployment controller do. The deployer does not own such a copy.
+/// Removes the markers from an object that [`is_copy`]. The deployer does not own it.
 pub(crate) fn unmark_copy(mut live: Value) -> Value {
-    let text = meta::annotation(&live, annotations::LAST_APPLIED).unwrap_or_default();
-    let source: Identity = serde_json::from_str(text).unwrap_or_default();
-    let fields = [
-        (source.kind, meta::kind(&live)),
-        (source.metadata.name, meta::name(&live)),
-        (source.metadata.namespace, meta::namespace(&live)),
-    ];
-    let differs = |(source, live): &(Option<String>, &str)| {
-        !live.is_empty() && source.as_deref().is_some_and(|it| !it.is_empty() && it != *live)
-    };
-    if fields.iter().any(differs) {
+    if is_copy(&live) {
         meta::ensure_annotations(&mut live).retain(|key, _| !MARKERS.contains(&key.as_str()));
     }
     live

@@ -1,5 +1,7 @@
 //! Builds the status of a HelmRelease, and of the Description that aggregates its releases.
 
+use std::collections::BTreeSet;
+
 use fleet_api::apps::{self, Description, DescriptionPhase, HelmRelease};
 use fleet_api::cause::{self, Cause, Reason};
 use fleet_api::chart_values::SealedValues;
@@ -67,6 +69,13 @@ pub fn release(
         status["chartVersion"] = json!(stored.map(|it| &it.chart.version));
         status["firstDeployed"] = json!(stored.map(|it| &it.info.first_deployed));
         status["lastDeployed"] = json!(stored.map(|it| &it.info.last_deployed));
+        let old = HelmRelease::view(release).status();
+        let is_listed = old.objects().is_present()
+            && old.version() == stored.map(|it| it.revision)
+            && old.last_deployed() == stored.map(|it| it.info.last_deployed.as_str());
+        if !is_listed {
+            status["objects"] = json!(stored.map(inventory).filter(|it| !it.is_empty()));
+        }
     }
     let info = stored.map(|it| it.info.clone()).unwrap_or_default();
     let (phase, description) = match state {
@@ -93,6 +102,13 @@ pub fn release(
     };
     (status["phase"], status["description"]) = (json!(phase), json!(description));
     changes(&release["status"], status)
+}
+
+/// Returns a revision's `status.objects`.
+fn inventory(stored: &StoredRevision) -> BTreeSet<String> {
+    let objects = [stored.objects(), stored.hooks(), stored.crds()];
+    let entry = |it| format!("{}/{}/{}", meta::kind(it), meta::namespace(it), meta::name(it));
+    objects.iter().flatten().map(entry).collect()
 }
 
 fn changes(old: &Value, status: Value) -> Option<Value> {

@@ -320,6 +320,9 @@ pub struct HelmReleaseStatus {
     /// The chart version of that revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chart_version: Option<String>,
+    /// The objects and hooks of that revision, as `KIND/NAMESPACE/NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub objects: Vec<String>,
     /// The namespace that the release was installed in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
