@@ -1,6 +1,7 @@
 //! Composes Tombolo's components in one process: [`up()`] and [`serve_search`]. This crate has no business logic of its
 //! own.
 
+mod applications;
 mod audit;
 mod authors;
 mod backup;

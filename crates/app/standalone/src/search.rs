@@ -22,6 +22,7 @@ use search_api::{NAMESPACE, PEDIA_CLUSTERS, PediaCluster};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
+use crate::applications::FleetApplications;
 use crate::{ControlPlane, Error};
 
 /// The file name of the SQLite database in a data directory.
@@ -91,6 +92,7 @@ impl Search {
         let catalog = catalog::open(&storage, env.clone()).await?;
         let mut config = config.clone();
         config.search.storage_advice = storage.advice();
+        config.search.applications = Some(Arc::new(FleetApplications::new(client.clone())));
         Ok(Self {
             config,
             catalog,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use machinery::ApiError;
-use query::{Attribute, Kinds, Query, normalized_image, text_of};
+use query::{Attribute, Deliveries, Kinds, Query, normalized_image, text_of};
 use serde_json::Value;
 
 use crate::Error;
@@ -24,6 +24,7 @@ pub struct Counts {
 
 pub(crate) struct CountsBuilder<'a> {
     attributes: &'a [Attribute],
+    deliveries: Option<&'a dyn Deliveries>,
     snapshot: &'a Snapshot,
     counts: Counts,
     bytes: usize,
@@ -33,6 +34,7 @@ impl<'a> CountsBuilder<'a> {
     pub(crate) fn new(query: &'a Query, snapshot: &'a Snapshot) -> Self {
         Self {
             attributes: &query.count_by,
+            deliveries: query.deliveries.as_deref(),
             snapshot,
             counts: Counts {
                 groups: BTreeMap::new(),
@@ -43,13 +45,12 @@ impl<'a> CountsBuilder<'a> {
     }
 
     /// Adds a row of [`crate::sql::groups`]: a number of objects, and a column for each attribute. A field's column is
-    /// a JSON array, and a kind's is `TYPE_ID KIND`.
+    /// a JSON array, a kind's is `TYPE_ID KIND`, and an application's is `CLUSTER/UID`.
     pub(crate) fn push(&mut self, count: i64, columns: &[Option<&str>]) -> Result<(), Error> {
-        let lists = self
-            .attributes
-            .iter()
-            .zip(columns)
-            .map(|(attribute, column)| distinct_values(self.snapshot, attribute, *column));
+        let lists =
+            self.attributes.iter().zip(columns).map(|(attribute, column)| {
+                distinct_values(self.snapshot, self.deliveries, attribute, *column)
+            });
         let lists: Vec<Vec<String>> = lists.collect::<Result<_, _>>()?;
         let combinations = lists
             .iter()
@@ -98,6 +99,7 @@ impl<'a> CountsBuilder<'a> {
 /// The distinct values in a column. A kind is `KIND/GROUP`.
 fn distinct_values(
     snapshot: &Snapshot,
+    deliveries: Option<&dyn Deliveries>,
     attribute: &Attribute,
     column: Option<&str>,
 ) -> Result<Vec<String>, Error> {
@@ -112,6 +114,11 @@ fn distinct_values(
             let (type_id, kind) = text.split_once(' ').unwrap_or_default();
             let gvr = snapshot.gvr(type_id.parse().unwrap_or_default())?;
             return Ok(vec![format!("{kind}/{}", gvr.group)]);
+        }
+        Attribute::App => {
+            let (cluster, uid) = text.split_once('/').unwrap_or_default();
+            let application = deliveries.and_then(|it| it.of_uid(cluster, uid).application);
+            return Ok(Vec::from_iter(application.as_deref().map(str::to_owned)));
         }
         Attribute::Image => text.lines().map(normalized_image).collect(),
         Attribute::Field(_) => {

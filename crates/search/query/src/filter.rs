@@ -2,11 +2,15 @@
 
 use std::borrow::Cow;
 
+use machinery::meta;
 use serde_json::Value;
 
 use crate::path::{FieldPath, Step, elements, select};
 use crate::status::status_words;
-use crate::{Comparison, Gvr, ImageFilter, ResourceFilter, images, is_unhealthy, status, timestamp_micros};
+use crate::{
+    Comparison, DeliveryTest, Gvr, ImageFilter, ResourceFilter, images, is_unhealthy, status,
+    timestamp_micros,
+};
 
 /// A glob, stored as the literal parts between its wildcards.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -208,6 +212,9 @@ pub enum Test {
     Status(Vec<Pattern>),
     /// The object [`is_unhealthy`].
     Unhealthy,
+    /// The object's controller has one of these UIDs.
+    Controller(Vec<String>),
+    Delivery(DeliveryTest),
     /// A disjunction of filters.
     Any(Vec<Filter>),
     /// A conjunction of filters.
@@ -237,6 +244,8 @@ impl Test {
                 status_words(&without_nul(&status)).any(|word| Pattern::any_matches(patterns, word))
             }),
             Self::Unhealthy => is_unhealthy(object),
+            Self::Controller(uids) => meta::controller(object).is_some_and(|it| uids.contains(&it.uid)),
+            Self::Delivery(test) => test.holds(cluster, object),
             Self::Any(filters) => filters.iter().any(passes),
             Self::All(filters) => filters.iter().all(passes),
         }

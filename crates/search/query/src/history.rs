@@ -50,16 +50,7 @@ impl Period {
         // Later pages take the period from the token, so that a relative period such as `2h` does not move between
         // pages.
         if let Some(token) = first_value(parameters, "continue").filter(|token| !token.is_empty()) {
-            let numbers = token.strip_prefix(TOKEN_PREFIX).unwrap_or_default().split('.');
-            let numbers: Result<Vec<i64>, _> = numbers.map(str::parse).collect();
-            let Ok(&[since, before, time, sequence]) = numbers.as_deref() else {
-                return Err(invalid_parameter(
-                    "continue",
-                    token,
-                    "it is not a continue token of history",
-                ));
-            };
-            (period.since, period.before, period.after) = (since, before, Some((time, sequence)));
+            period.resume(token)?;
         }
         if period.since >= period.before {
             let text = first_value(parameters, "changedBefore").unwrap_or_default();
@@ -67,6 +58,24 @@ impl Period {
             return Err(invalid_parameter("changedBefore", text, problem));
         }
         Ok(Some(period))
+    }
+
+    /// Continues after an earlier page.
+    ///
+    /// # Errors
+    /// 400 for a token that [`Period::continue_token`] has not made.
+    pub fn resume(&mut self, token: &str) -> Result<(), ApiError> {
+        let numbers = token.strip_prefix(TOKEN_PREFIX).unwrap_or_default().split('.');
+        let numbers: Result<Vec<i64>, _> = numbers.map(str::parse).collect();
+        let Ok(&[since, before, time, sequence]) = numbers.as_deref() else {
+            return Err(invalid_parameter(
+                "continue",
+                token,
+                "it is not a continue token of history",
+            ));
+        };
+        (self.since, self.before, self.after) = (since, before, Some((time, sequence)));
+        Ok(())
     }
 
     /// Returns the continue token that resumes after this time and sequence number.

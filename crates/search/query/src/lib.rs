@@ -3,6 +3,7 @@
 
 mod check;
 mod compare;
+mod delivery;
 mod expression;
 mod filter;
 mod find;
@@ -25,11 +26,17 @@ mod status;
 mod time;
 mod where_sql;
 
+use std::sync::Arc;
+
 use machinery::ApiError;
 use serde_json::Value;
 
 pub use check::SuspectTerm;
 pub use compare::{Comparison, QUANTITY, TIMESTAMP, VERSION};
+pub use delivery::{
+    APPLICATION_ANNOTATION, Deliveries, Delivery, DeliveryTerm, DeliveryTest, HIDDEN_APPLICATION,
+    UNKNOWN_APPLICATION, delivery_uid,
+};
 pub use expression::{Column, Operand, Predicate};
 pub use filter::{Clause, Condition, Filter, Pattern, Test, parse_number, text_of, without_nul};
 pub use find::{Attribute, PathSegment, find_query, needs_cluster_labels};
@@ -62,6 +69,10 @@ pub struct Query {
     pub with_remaining_count: bool,
     /// The response's objects carry their Events.
     pub inject_events: bool,
+    /// The response's objects carry their application.
+    pub with_applications: bool,
+    /// Set by [`Query::bind`].
+    pub deliveries: Option<Arc<dyn Deliveries>>,
     /// The page size limit; never 0.
     pub limit: Option<usize>,
     /// The filters, combined with AND.
@@ -202,10 +213,11 @@ impl Query {
     /// Checks that [`Query::matches`] can evaluate the whole query.
     ///
     /// # Errors
-    /// 400 for an owner search and for `whereSQL`.
+    /// 400 for an owner search, `whereSQL` and the terms about delivery, whose result can change without the object.
     pub fn check_watchable(&self) -> Result<(), ApiError> {
         let unsupported = match (&self.owner, &self.where_sql) {
-            (None, None) => return Ok(()),
+            (None, None) if self.delivery_terms().next().is_none() => return Ok(()),
+            (None, None) => "a query with app:, is:unmanaged or is:retained",
             (Some(_), _) => "an owner search (ownerUID, ownerName, ownerOfUID, ownerOfName)",
             (None, Some(_)) => "whereSQL",
         };

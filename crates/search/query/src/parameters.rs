@@ -90,6 +90,8 @@ impl Query {
             with_continue: options.flag("withContinue", "with-continue")?.unwrap_or(false),
             with_remaining_count: remaining_count.unwrap_or(context.remaining_count_by_default),
             inject_events: options.flag("injectEvents", "inject-events")?.unwrap_or(false),
+            with_applications: first_value(parameters, "withApplications").is_some_and(is_true)
+                || client_attributes.contains(&Attribute::App),
             limit: options.limit()?,
             filters: options.filters(context, terms)?,
             fields_to_check: if is_resumed { Vec::new() } else { fields },

@@ -5,6 +5,8 @@ use crate::image::image_fields;
 use crate::status::{health_fields, status_fields};
 use crate::{Attribute, Clause, Condition, FieldPath, Query, Test};
 
+const DELIVERY_FIELDS: [&str; 2] = ["metadata.annotations", "metadata.ownerReferences.uid"];
+
 impl Query {
     /// The key path of each field that is tested, counted or used in objects of a kind.
     pub fn fields_read_in(&self, kind: &str) -> Vec<Vec<String>> {
@@ -36,6 +38,9 @@ impl Query {
                 Test::Image(_) => dotted_paths.extend(image_fields()),
                 Test::Status(_) => dotted_paths.extend_from_slice(status),
                 Test::Unhealthy => dotted_paths.extend_from_slice(health),
+                Test::Controller(_) | Test::Delivery(_) => {
+                    dotted_paths.extend(DELIVERY_FIELDS.map(str::to_owned))
+                }
                 Test::Cluster(_)
                 | Test::Resource(_)
                 | Test::Namespace(_)
@@ -56,6 +61,7 @@ impl Query {
                 }
                 Attribute::Image => dotted_paths.extend(image_fields()),
                 Attribute::Status => dotted_paths.extend_from_slice(status),
+                Attribute::App => dotted_paths.extend(DELIVERY_FIELDS.map(str::to_owned)),
                 Attribute::Cluster | Attribute::Namespace | Attribute::Kind | Attribute::Name => {}
             }
         }

@@ -86,6 +86,12 @@ pub fn roles() -> Vec<Value> {
         rule(&TEAMS.group, &["teams"], &["list"]),
         // Members of the fleet are reached through the hub's proxy, with the token that their agents publish.
         rule(&MANAGED_CLUSTERS.group, &["managedclusters"], &["get", "list"]),
+        // These tell which application has delivered an object.
+        rule(
+            "apps.clusternet.io",
+            &["subscriptions", "bases", "helmreleases"],
+            &["list", "watch"],
+        ),
         rule("", &["namespaces"], &["get"]),
         named("", "secrets", "child-cluster-deployer", &["get"]),
         named("", "users", "clusternet", &["impersonate"]),

@@ -1,10 +1,13 @@
 //! Search configuration and feature gates.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::Retention;
 use machinery::quantity::Quantity;
 use search_api::NAMESPACE;
+
+use crate::Applications;
 
 /// Settings of the synchronization and of the API.
 #[derive(Debug, Clone)]
@@ -31,6 +34,8 @@ pub struct Config {
     pub watch_limit: Duration,
     /// The interval between a cluster's health checks, plus up to 50% jitter. Default 5 s.
     pub health_period: Duration,
+    /// Who delivers objects; without it, no object has an application.
+    pub applications: Option<Arc<dyn Applications>>,
     /// Troubleshooting advice returned to clients when the database fails.
     pub storage_advice: String,
 }
@@ -52,6 +57,7 @@ impl Default for Config {
             },
             watch_limit: Duration::from_mins(30),
             health_period: Duration::from_secs(5),
+            applications: None,
             storage_advice: "check the log of search".to_owned(),
         }
     }

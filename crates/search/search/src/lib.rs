@@ -3,10 +3,12 @@
 //! in different processes. The `import` crate creates PediaClusters.
 
 mod api;
+mod applications;
 mod config;
 pub mod sync;
 
 pub use api::{Api, Unavailable};
+pub use applications::{Applications, Claim, Inventory, MarkedObject, Marks};
 pub use config::{Config, FlagError, Forwarding, Gates};
 
 /// The annotation that names an object's cluster.

@@ -1,6 +1,6 @@
 //! Filters, sorts and counts rows in Rust, for queries that MySQL can only prefilter.
 
-use query::{Attribute, Query};
+use query::{Attribute, Query, delivery_uid};
 use serde_json::json;
 
 use super::Client;
@@ -140,10 +140,16 @@ pub(super) async fn count_matches(
         is_ordered: false,
     };
     let on_match = |candidate: &Candidate<'_>| {
+        let gvr = snapshot.gvr(candidate.stored.type_id)?;
         let column = |attribute: &Attribute| {
             let values = || attribute.values(candidate.stored.cluster, candidate.object());
             match attribute {
                 Attribute::Kind => format!("{} {}", candidate.stored.type_id, candidate.stored.kind),
+                Attribute::App => format!(
+                    "{}/{}",
+                    candidate.stored.cluster,
+                    delivery_uid(gvr, candidate.object())
+                ),
                 Attribute::Field(_) => json!(values()).to_string(),
                 Attribute::Cluster
                 | Attribute::Namespace

@@ -59,6 +59,8 @@ impl Builder<'_> {
             Test::Image(images) => self.image(images),
             Test::Status(patterns) => self.status(patterns),
             Test::Unhealthy => "o.unhealthy".into(),
+            Test::Controller(uids) => self.in_list("o.owner_uid", Param::Texts(uids.clone())),
+            Test::Delivery(test) => self.delivery(test),
             Test::Any(filters) => any(&filters
                 .iter()
                 .map(|it| self.filter(it, key_alias))

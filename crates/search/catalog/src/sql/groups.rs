@@ -6,6 +6,7 @@
 use query::{Attribute, PathSegment, Query};
 
 use super::conditions::SEARCHABLE_JSON;
+use super::delivery::counts_by_controller;
 use super::mysql::EVALUATED_IN_RUST;
 use super::{Builder, Callback, Dialect, IndexLookup, Statement};
 use crate::page::Snapshot;
@@ -19,7 +20,7 @@ pub(crate) fn groups(
 ) -> Statement {
     let mut sql = Builder::new(dialect, snapshot);
     let attributes = &query.count_by;
-    if lookup.is_some_and(|lookup| lookup.is_summary) && !counts_by_field(query) {
+    if lookup.is_some_and(|lookup| lookup.is_summary) && counts_by_summary(query) {
         // Grouping by a prefix of the postings' key needs no sort, and reads no object.
         let key_attributes = [Attribute::Cluster, Attribute::Namespace, Attribute::Name];
         let length = key_attributes
@@ -43,6 +44,10 @@ pub(crate) fn groups(
     }
     let expressions = Vec::from_iter(attributes.iter().map(|it| sql.column(it, "o")));
     let columns: String = expressions.iter().map(|it| format!(", {it}")).collect();
+    if dialect == Dialect::Sqlite && counts_by_controller(query) {
+        let text = sql.groups_by_controller(query, &columns);
+        return sql.finish(text);
+    }
     let from_and_where = sql.build_from_and_where(query, lookup, true);
     sql.finish(match dialect {
         // On SQLite, select one row per object and group them in Rust. SQLite implements `GROUP BY` by sorting, which
@@ -64,6 +69,11 @@ pub(crate) fn groups(
     })
 }
 
+/// Whether SQLite's summaries and postings have every attribute of a count.
+pub(crate) fn counts_by_summary(query: &Query) -> bool {
+    !counts_by_field(query) && !query.counts_by_application()
+}
+
 /// Whether a count must read the JSON of each object.
 pub(crate) fn counts_by_field(query: &Query) -> bool {
     query.count_by.iter().any(|it| matches!(it, Attribute::Field(_)))
@@ -82,6 +92,7 @@ impl Builder<'_> {
             },
             Attribute::Image => "o.images".into(),
             Attribute::Status => "o.status".into(),
+            Attribute::App => self.delivery_key(),
             Attribute::Field(segments) => self.field_values(segments),
         }
     }

@@ -3,6 +3,7 @@
 //! A stream holds the objects of one resource in one cluster. A type is the numeric ID of a GVR.
 
 mod conditions;
+mod delivery;
 mod expression;
 mod groups;
 pub(crate) mod mysql;
@@ -11,10 +12,11 @@ mod select;
 
 use std::collections::BTreeMap;
 
-use query::{Condition, FieldPath, ImageFilter, PathSegment, Pattern};
+use query::{Condition, DeliveryTest, FieldPath, ImageFilter, PathSegment, Pattern};
 
 pub(crate) use conditions::reads_only_summary;
-pub(crate) use groups::{counts_by_field, groups};
+pub(crate) use delivery::{CREATE_CONTROLLER_INDEX, required_delivery};
+pub(crate) use groups::{counts_by_field, counts_by_summary, groups};
 pub(crate) use select::{IndexLookup, count, select, summaries};
 
 use crate::page::Snapshot;
@@ -115,6 +117,10 @@ pub(crate) enum Callback {
     Number,
     /// [`query::sort_text`] of a text.
     SortText,
+    /// Whether a cluster and a UID pass the test.
+    Delivery(DeliveryTest),
+    /// The UIDs in a cluster that pass the test, as a JSON array.
+    DeliveredUids(DeliveryTest),
     /// Whether a cluster, a type and a namespace are granted.
     Granted(IndexedGrants),
 }

@@ -23,6 +23,8 @@ pub(crate) fn is_exact_in_sql(filter: &Filter) -> bool {
         | Test::Since(_)
         | Test::Before(_)
         | Test::Label(..)
+        | Test::Controller(_)
+        | Test::Delivery(_)
         | Test::Unhealthy => true,
         Test::Status(patterns) => Pattern::exact_texts(patterns).is_some(),
         Test::Image(_) | Test::Field(..) => false,

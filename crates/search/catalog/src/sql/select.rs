@@ -7,6 +7,7 @@
 use query::{OwnerDirection, OwnerSearch, OwnerStart, PageKey, Query, Test};
 
 use super::conditions::reads_only_key;
+use super::delivery::required_delivery;
 use super::{Builder, Dialect, Param, Statement, all};
 use crate::page::{self, Snapshot};
 use crate::to_signed;
@@ -59,7 +60,9 @@ pub(crate) fn select(
     }
     let limit = sql.bind(Param::Integer(to_signed(page::rows_to_select(query))));
     let offset = sql.bind(Param::Integer(page::sql_offset(query)));
-    let default_order = format!("{key_alias}.cluster, {key_alias}.namespace, {key_alias}.name");
+    let is_by_delivery = dialect == Dialect::Sqlite && lookup.is_none() && required_delivery(query).is_some();
+    let cluster_alias = if is_by_delivery { "s" } else { key_alias };
+    let default_order = format!("{cluster_alias}.cluster, {key_alias}.namespace, {key_alias}.name");
     // If the query covers only one type, leave `type` out of the `ORDER BY`. The order is the same, and SQLite then
     // recognizes that the index already provides it.
     let has_one_type = lookup.is_none() && snapshot.type_ids(|gvr| query.includes_resource(gvr)).len() == 1;
@@ -85,6 +88,13 @@ pub(crate) fn count(
     sql.finish(format!("SELECT count(*) {from_and_where}"))
 }
 
+/// A query's conditions on the key columns, and on the others.
+pub(super) struct Conditions {
+    pub(super) keys: String,
+    pub(super) rows: String,
+    has_row_conditions: bool,
+}
+
 impl Builder<'_> {
     /// Builds the `FROM` and `WHERE` clauses. With a lookup, the alias `o` is available to the rest of the statement
     /// only if `reads_objects` is set.
@@ -94,40 +104,25 @@ impl Builder<'_> {
         lookup: Option<&IndexLookup>,
         reads_objects: bool,
     ) -> String {
-        let key_alias = if lookup.is_some() { "p" } else { "o" };
-        let mut key_conditions = self.key_conditions(query, key_alias);
-        let mut row_conditions = Vec::new();
-        for (position, filter) in query.filters.iter().enumerate() {
-            let is_in_lookup = lookup.is_some_and(|lookup| lookup.filters.contains(&position));
-            if !reads_only_key(&filter.test) && !is_in_lookup {
-                row_conditions.push(self.filter(filter, key_alias));
+        let Conditions {
+            keys: key_conditions,
+            rows: row_conditions,
+            has_row_conditions,
+        } = self.conditions(query, lookup);
+        if lookup.is_none() {
+            if let Some(test) = required_delivery(query).filter(|_| self.dialect == Dialect::Sqlite) {
+                let (tables, condition) = self.delivered_objects(query, test);
+                return format!("FROM {tables} WHERE {condition} AND {key_conditions} AND {row_conditions}");
             }
-        }
-        row_conditions.extend(query.owner.as_ref().map(|owner| self.owner(query, owner)));
-        row_conditions.extend(
-            query
-                .where_sql
-                .as_ref()
-                .map(|predicate| self.predicate(predicate)),
-        );
-        let Some(lookup) = lookup else {
             let index = query
                 .owner
                 .as_ref()
                 .map_or("key", |owner| owner_join_columns(owner.direction).0);
             return format!(
-                "FROM {} WHERE {} AND {}",
-                self.objects_table(index),
-                all(&key_conditions),
-                all(&row_conditions)
+                "FROM {} WHERE {key_conditions} AND {row_conditions}",
+                self.objects_table(index)
             );
-        };
-        key_conditions.insert(0, self.integer_in("p.term", lookup.terms.clone()));
-        let (key_conditions, has_row_conditions, row_conditions) = (
-            all(&key_conditions),
-            !row_conditions.is_empty(),
-            all(&row_conditions),
-        );
+        }
         if reads_objects {
             format!(
                 "FROM search_postings p CROSS JOIN search_objects o ON o.id = p.object \
@@ -141,6 +136,31 @@ impl Builder<'_> {
             )
         } else {
             format!("FROM search_postings p WHERE {key_conditions}")
+        }
+    }
+
+    pub(super) fn conditions(&mut self, query: &Query, lookup: Option<&IndexLookup>) -> Conditions {
+        let key_alias = if lookup.is_some() { "p" } else { "o" };
+        let mut keys = Vec::from_iter(lookup.map(|it| self.integer_in("p.term", it.terms.clone())));
+        keys.extend(self.key_conditions(query, key_alias));
+        let mut rows = Vec::new();
+        for (position, filter) in query.filters.iter().enumerate() {
+            let is_in_lookup = lookup.is_some_and(|lookup| lookup.filters.contains(&position));
+            if !reads_only_key(&filter.test) && !is_in_lookup {
+                rows.push(self.filter(filter, key_alias));
+            }
+        }
+        rows.extend(query.owner.as_ref().map(|owner| self.owner(query, owner)));
+        rows.extend(
+            query
+                .where_sql
+                .as_ref()
+                .map(|predicate| self.predicate(predicate)),
+        );
+        Conditions {
+            keys: all(&keys),
+            rows: all(&rows),
+            has_row_conditions: !rows.is_empty(),
         }
     }
 

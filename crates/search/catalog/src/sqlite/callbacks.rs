@@ -51,6 +51,20 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
         Callback::FieldValues(segments) => field_values(argument.as_str()?, segments).into(),
         Callback::SortText => text()?.map(query::sort_text).into(),
         Callback::Number => text()?.and_then(query::parse_number).into(),
+        Callback::Delivery(test) => {
+            let (cluster, uid) = (argument.as_str()?, context.get_raw(2).as_str_or_null()?);
+            let delivery = test
+                .deliveries
+                .as_ref()
+                .zip(uid)
+                .map(|(all, uid)| all.of_uid(cluster, uid));
+            delivery.is_some_and(|it| test.term.holds(&it)).into()
+        }
+        Callback::DeliveredUids(test) => {
+            let cluster = argument.as_str()?;
+            let uids = test.deliveries.as_ref().map(|it| it.uids(cluster, &test.term));
+            json!(uids.unwrap_or_default()).to_string().into()
+        }
         Callback::Granted(grants) => is_granted(
             grants,
             argument.as_str()?,

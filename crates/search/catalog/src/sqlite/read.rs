@@ -163,7 +163,11 @@ pub(super) fn list(connection: &Connection, query: &Query) -> Result<Page, Error
 pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Error> {
     let snapshot = snapshot(connection)?;
     let mut lookup = choose_index_lookup(connection, &snapshot, query)?;
-    if lookup.is_none() && query.owner.is_none() && !sql::counts_by_field(query) {
+    if lookup.is_none()
+        && query.owner.is_none()
+        && sql::counts_by_summary(query)
+        && sql::required_delivery(query).is_none()
+    {
         lookup = Some(summary_lookup(connection, &snapshot, query, Vec::new())?);
     }
     let mut counts = CountsBuilder::new(query, &snapshot);
@@ -180,7 +184,8 @@ pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Er
 }
 
 /// Chooses the most selective index lookup to drive the query. A candidate is either a single label filter, or all
-/// summary filters together. Returns `None` if there is no candidate, and always for an owner search.
+/// summary filters together. Returns `None` if there is no candidate, always for an owner search, and if the objects
+/// of an application are likely to be fewer.
 fn choose_index_lookup(
     connection: &Connection,
     snapshot: &Snapshot,
@@ -204,14 +209,15 @@ fn choose_index_lookup(
     if !summary_filters.is_empty() {
         lookups.push(summary_lookup(connection, snapshot, query, summary_filters)?);
     }
-    if lookups.len() < 2 {
+    let needs_lookup = sql::required_delivery(query).is_none();
+    if lookups.len() < 2 && needs_lookup {
         return Ok(lookups.pop());
     }
     let mut sample = connection.prepare("SELECT count(*) FROM (SELECT 1 FROM search_postings WHERE term IN (SELECT value FROM json_each(?)) LIMIT ?)")?;
     let (mut best, mut fewest) = (None, SELECTIVITY_SAMPLE);
     for lookup in lookups {
         let count: i64 = sample.query_row((json!(lookup.terms).to_string(), fewest), |row| row.get(0))?;
-        if best.is_none() || count < fewest {
+        if best.is_none() && needs_lookup || count < fewest {
             (best, fewest) = (Some(lookup), count);
         }
     }

@@ -33,6 +33,10 @@ pub(super) fn run(
     sequence: &watch::Sender<u64>,
     env: &clock::Env,
 ) {
+    // In the database of an earlier release this reads every object. Queries go on meanwhile.
+    if let Err(error) = connection.execute_batch(sql::CREATE_CONTROLLER_INDEX) {
+        tracing::warn!(%error, "cannot index the search database; counts by application will be slow");
+    }
     while let Ok(first) = queue.recv() {
         let (mut batches, mut replies, mut changes) = (Vec::new(), Vec::new(), 0);
         for job in std::iter::once(first)

@@ -24,6 +24,8 @@ pub enum Attribute {
     Name,
     Image,
     Status,
+    /// The [application](crate::Delivery::application).
+    App,
     /// A field or a label. Without selectors of list elements there is one segment.
     Field(Vec<PathSegment>),
 }
@@ -96,9 +98,10 @@ impl Attribute {
             "name" => Self::Name,
             "image" => Self::Image,
             "status" => Self::Status,
+            "app" => Self::App,
             "" | "label" => {
                 return Err(
-                    "expected cluster, namespace, kind, name, image, status, label:KEY or a field path"
+                    "expected cluster, namespace, kind, name, image, status, app, label:KEY or a field path"
                         .into(),
                 );
             }
@@ -125,6 +128,7 @@ impl Attribute {
             Self::Cluster => vec![cluster.to_owned()],
             Self::Namespace => text(&object["metadata"]["namespace"]),
             Self::Kind => text(&object["kind"]),
+            Self::App => text(&object["metadata"]["annotations"][crate::APPLICATION_ANNOTATION]),
             Self::Name => text(&object["metadata"]["name"]),
             Self::Image => images(object).into_iter().map(str::to_owned).collect(),
             Self::Status => Vec::from_iter(status(object).map(|it| crate::without_nul(&it).into_owned())),

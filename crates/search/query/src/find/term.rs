@@ -12,10 +12,11 @@ use super::words::{Symbol, Term, symbols_to_string};
 use crate::check::is_similar;
 use crate::parameters::Context;
 use crate::{
-    Clause, Comparison, Condition, FieldPath, Filter, Format, ImageFilter, ImagePattern, Pattern, Test, time,
+    Clause, Comparison, Condition, DeliveryTerm, FieldPath, Filter, Format, ImageFilter, ImagePattern,
+    Pattern, Test, time,
 };
 
-const KEYWORDS: [&str; 10] = [
+const KEYWORDS: [&str; 11] = [
     "kind",
     "cluster",
     "namespace",
@@ -26,6 +27,7 @@ const KEYWORDS: [&str; 10] = [
     "age",
     "status",
     "is",
+    "app",
 ];
 pub(super) const TOP_LEVEL_MAPS: [&str; 3] = ["metadata", "spec", "status"];
 /// Top-level scalars of built-in kinds. Any other word without a dot is more likely a mistyped keyword than a field.
@@ -131,7 +133,7 @@ impl Term<'_> {
             Some("cluster") if self.selects_clusters_by_label() => {
                 clusters_by_label(value, negated, context, format)?
             }
-            Some(key @ ("cluster" | "ns" | "namespace" | "name" | "status"))
+            Some(key @ ("cluster" | "ns" | "namespace" | "name" | "status" | "app"))
                 if matches!(value, [('<' | '>', false), ..]) =>
             {
                 return Err(format!("{key}: takes neither < nor >"));
@@ -140,6 +142,7 @@ impl Term<'_> {
             Some("cluster") => Test::Cluster(patterns(value)).into(),
             Some("ns" | "namespace") => Test::Namespace(patterns(value)).into(),
             Some("name") => Test::Name(patterns(value)).into(),
+            Some("app") => DeliveryTerm::Application(patterns(value)).into(),
             Some("image") => image_filter(value)?,
             Some("age") => age_test(&symbols_to_string(value), context)?.into(),
             Some("label") => label_filter(value)?,
@@ -151,7 +154,9 @@ impl Term<'_> {
             Some("is") => match &*symbols_to_string(value) {
                 "unhealthy" => Test::Unhealthy.into(),
                 "healthy" => !Filter::from(Test::Unhealthy),
-                _ => return Err("expected is:unhealthy or is:healthy".into()),
+                "unmanaged" => DeliveryTerm::Unmanaged.into(),
+                "retained" => DeliveryTerm::Retained.into(),
+                _ => return Err("expected is:unhealthy, is:healthy, is:unmanaged or is:retained".into()),
             },
             Some(path) => {
                 check_keyword(path)?;

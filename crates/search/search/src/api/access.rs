@@ -33,7 +33,7 @@ pub(super) const DECISION_CACHE_TTL: Duration = Duration::from_secs(30);
 const CACHE_ENTRIES: usize = 100_000;
 /// The maximum number of per-cluster access reviews for one query.
 const REVIEW_LIMIT: usize = 20_000;
-const CONCURRENCY: usize = 16;
+pub(super) const CONCURRENCY: usize = 16;
 /// A resource name that marks the RBAC rule for Team members and viewers, so that search can recognize it.
 const TEAM_MARKER: &str = "own-teams";
 
@@ -322,8 +322,9 @@ impl Authorizer {
             .filter(|cluster| query.includes_cluster(&cluster.name))
             .collect();
         // Owner searches pass through other resources.
-        let is_requested =
-            |gvr: &&query::Gvr| query.includes_resource(gvr) || query.check_watchable().is_err();
+        let is_requested = |gvr: &&query::Gvr| {
+            query.includes_resource(gvr) || query.owner.is_some() || query.where_sql.is_some()
+        };
         let resources: BTreeSet<(&str, &str)> = visible_clusters
             .resources()
             .into_keys()

@@ -115,6 +115,22 @@ impl Cluster {
         [member.namespace(), member.name()]
     }
 
+    pub(super) fn is_member(&self) -> bool {
+        self.member_id.is_some()
+    }
+
+    /// Guesses the plural of a kind from the resources that the cluster serves and does not synchronize.
+    pub(super) fn unsynchronized_plural(&self, group: &str, kind: &str) -> Option<&str> {
+        let kind = kind.to_ascii_lowercase();
+        let names = self
+            .unsynchronized
+            .as_ref()?
+            .split(' ')
+            .map(|it| it.split_once('.').unwrap_or((it, "")));
+        let plurals = names.filter(|it| it.1 == group && it.0.starts_with(kind.trim_end_matches('y')));
+        plurals.map(|it| it.0).min_by_key(|it| it.len())
+    }
+
     /// Whether the cluster may have objects of a resource that it does not synchronize.
     pub(super) fn may_serve(&self, group: &str, resource: &str) -> bool {
         let names = [

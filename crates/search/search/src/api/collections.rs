@@ -11,6 +11,7 @@ use machinery::{ApiError, meta};
 use query::{Gvr, Query, ResourceFilter};
 use serde_json::{Value, json};
 
+use super::applications::annotate;
 use super::coverage::Coverage;
 use super::list::{ItemConverter, list_metadata, read_all};
 use super::{API_VERSION, GROUP, SearchRequest};
@@ -110,10 +111,16 @@ pub(super) fn index(accepted: Accepted) -> Value {
 pub(super) async fn get(
     request: &SearchRequest,
     name: &str,
-    coverage: &Coverage,
+    coverage: &mut Coverage,
 ) -> Result<Response<Body>, ApiError> {
     let page = read_all(request).await?;
-    let items = ItemConverter::for_query(&request.query).values(&page.rows)?;
+    let mut items = ItemConverter::for_query(&request.query).values(&page.rows)?;
+    let clusters = page.rows.iter().map(|row| &*row.stream.cluster);
+    if let Some(deliveries) = request.shown_deliveries(clusters.collect(), None, coverage).await {
+        for (row, item) in page.rows.iter().zip(&mut items) {
+            annotate(&*deliveries, &row.stream.cluster, item);
+        }
+    }
     let metadata = list_metadata(&page);
     if request.accepted.form == Form::Table {
         let now = request.api.env.now();

@@ -171,42 +171,47 @@ pub(super) fn compute(
             .map(group_resource)
             .collect(),
     };
-    let in_scope: Vec<_> = visible_clusters
-        .iter()
-        .filter(|it| query.includes_cluster(&it.name))
-        .collect();
-    let mut gaps: Vec<(&str, String)> = in_scope
-        .iter()
-        .filter_map(|it| Some((&*it.name, requirements.first_gap(it)?)))
-        .collect();
-    let incomplete: BTreeSet<String> = gaps.iter().map(|(name, _)| (*name).to_owned()).collect();
-    let names = in_scope.iter().map(|it| it.name.clone());
-    let complete: Vec<String> = names.filter(|name| !incomplete.contains(name)).collect();
-    let overflow: Vec<&str> = gaps
-        .drain(gaps.len().min(MAX_WARNINGS)..)
-        .map(|(name, _)| name)
-        .collect();
-    let overflow = (!overflow.is_empty()).then(|| {
-        format!(
-            "{} more clusters may be incomplete (see kubectl get pediaclusters): {}",
-            overflow.len(),
-            overflow.join(", ")
-        )
-    });
-    let truncate = |text: String| match text.floor_char_boundary(WARNING_BYTES) {
-        end if end < text.len() => format!("{}...", &text[..end]),
-        _ => text,
-    };
-    let warnings = gaps
-        .into_iter()
-        .map(|(name, gap)| format!("{name} {gap}"))
-        .chain(overflow);
-    Coverage {
+    let in_scope = Vec::from_iter(
+        visible_clusters
+            .iter()
+            .filter(|it| query.includes_cluster(&it.name)),
+    );
+    let mut coverage = Coverage {
         in_scope_count: in_scope.len(),
-        searched_count: complete.len(),
-        complete,
-        incomplete: incomplete.into_iter().collect(),
-        warnings: warnings.map(truncate).collect(),
+        searched_count: in_scope.len(),
+        complete: in_scope.iter().map(|it| it.name.clone()).collect(),
+        ..Coverage::default()
+    };
+    let gaps = in_scope
+        .iter()
+        .filter_map(|it| Some((it.name.clone(), requirements.first_gap(it)?)));
+    coverage.add_gaps(gaps.collect());
+    coverage
+}
+
+impl Coverage {
+    /// Marks clusters as incomplete, with a warning for each that was complete.
+    pub(super) fn add_gaps(&mut self, mut gaps: Vec<(String, String)>) {
+        let complete = BTreeSet::from_iter(&self.complete);
+        gaps.retain(|(name, _)| complete.contains(name));
+        let names = BTreeSet::from_iter(gaps.iter().map(|(name, _)| name.clone()));
+        self.complete.retain(|name| !names.contains(name));
+        self.searched_count -= names.len();
+        self.incomplete.extend(names);
+        let overflow = Vec::from_iter(gaps.drain(gaps.len().min(MAX_WARNINGS)..).map(|(name, _)| name));
+        let overflow = (!overflow.is_empty()).then(|| {
+            format!(
+                "{} more clusters may be incomplete (see kubectl get pediaclusters): {}",
+                overflow.len(),
+                overflow.join(", ")
+            )
+        });
+        let truncate = |text: String| match text.floor_char_boundary(WARNING_BYTES) {
+            end if end < text.len() => format!("{}...", &text[..end]),
+            _ => text,
+        };
+        let warnings = gaps.into_iter().map(|(name, gap)| format!("{name} {gap}"));
+        self.warnings.extend(warnings.chain(overflow).map(truncate));
     }
 }
 

@@ -11,6 +11,7 @@ use machinery::ApiError;
 use query::{Pattern, Period};
 use serde_json::json;
 
+use super::applications::annotate;
 use super::collections::SEARCHED_CLUSTERS_ANNOTATION;
 use super::coverage::Coverage;
 use super::{API_VERSION, SearchRequest, item, storage_error};
@@ -53,13 +54,26 @@ pub(super) async fn get(
             "{name} cannot be combined with changedSince or changedBefore"
         )));
     }
-    let history = request
+    let mut history = request
         .api
         .catalog
         .history(query, period)
         .await
         .map_err(storage_error)?;
     mark_history_gaps(request, period, &history, coverage);
+    let clusters = history.entries.iter().map(|it| &*it.stream.cluster).collect();
+    if let Some(deliveries) = request
+        .shown_deliveries(clusters, Some(period.since), coverage)
+        .await
+    {
+        for entry in &mut history.entries {
+            if let Some(json) = entry.new.as_mut().or(entry.old.as_mut()) {
+                let mut object = item::parse(json)?;
+                annotate(&*deliveries, &entry.stream.cluster, &mut object);
+                *json = object.to_string().into();
+            }
+        }
+    }
     let searched = format!("{}/{}", coverage.searched_count, coverage.in_scope_count);
     let mut list = json!({
         "kind": "ChangeList", "apiVersion": API_VERSION,

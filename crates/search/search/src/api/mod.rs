@@ -1,6 +1,7 @@
 //! `clusterpedia.io/v1beta1`: Kubernetes' read API across all clusters below `/resources`, and `collectionresources`.
 
 mod access;
+mod applications;
 mod check;
 mod clusters;
 mod collections;
@@ -70,6 +71,7 @@ struct Server {
     host: Client,
     authorizer: Authorizer,
     crds: crds::CrdCache,
+    index: tokio::sync::Mutex<applications::Index>,
     restores: Arc<restore::RestoreDetector>,
     env: Env,
     shutdown: CancellationToken,
@@ -109,7 +111,8 @@ impl Api {
             Cache::start_with_transform(host.clone(), PEDIA_CLUSTERS, CacheOptions::default(), |object| {
                 Cluster::from_pedia_cluster(&object)
             });
-        Self(Arc::new(Server {
+        let server = Arc::new(Server {
+            index: applications::Index::new(catalog.clone(), config.applications.clone()).into(),
             restores: restore::RestoreDetector::follow(catalog.sequence(), shutdown.clone()),
             config,
             catalog,
@@ -118,8 +121,10 @@ impl Api {
             authorizer: Authorizer::new(reviewer),
             crds: crds::CrdCache::default(),
             env,
-            shutdown,
-        }))
+            shutdown: shutdown.clone(),
+        });
+        tokio::spawn(shutdown.run_until_cancelled_owned(applications::follow(Arc::downgrade(&server))));
+        Self(server)
     }
 }
 
@@ -371,7 +376,7 @@ impl Server {
             self.env.clone(),
         )?;
         let presenter = presenter.with_first_column("Cluster", cluster_of);
-        let (request, mut coverage) = SearchRequest {
+        let (mut request, mut coverage) = SearchRequest {
             api: self.clone(),
             caller,
             visible_clusters,
@@ -383,6 +388,7 @@ impl Server {
         }
         .authorize(cluster_access)
         .await?;
+        request.bind_deliveries(None, &mut coverage).await?;
         coverage
             .warnings
             .extend(request.skipped_tags_warning(None).await?);
@@ -442,6 +448,9 @@ impl Server {
         }
         .authorize(cluster_access)
         .await?;
+        request
+            .bind_deliveries(period.map(|it| it.since), &mut coverage)
+            .await?;
         let is_list = period.is_none() && request.served_gvr.is_none() && !parameters.is_on("watch");
         // Plain collections return every stored version, as in Clusterpedia.
         if is_list
@@ -472,7 +481,7 @@ impl Server {
             )?;
             watch::watch(request, presenter, parameters).await?
         } else {
-            collections::get(&request, name, &coverage).await?
+            collections::get(&request, name, &mut coverage).await?
         };
         respond::add_warnings(&mut response, &coverage.warnings);
         Ok(response)

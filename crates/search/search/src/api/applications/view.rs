@@ -1,0 +1,140 @@
+//! The deliveries of some clusters as one user sees them, and what each cluster lacks for them. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use query::{Deliveries, Delivery, DeliveryTerm, FieldPath, HIDDEN_APPLICATION, Pattern, Query};
+use serde_json::Value;
+
+use super::graph::{Node, OwnerKind, Resolved};
+use crate::Applications;
+use crate::api::clusters::{Cluster, SyncedResource};
+use crate::api::coverage::{sync_advice, sync_advice_for_kind};
+use crate::sync::select::qualified_name;
+
+#[derive(Debug, Default)]
+pub(super) struct View {
+    pub(super) clusters: BTreeMap<String, Arc<Resolved>>,
+    pub(super) applications: Option<Arc<dyn Applications>>,
+    /// The applications that the user may not read.
+    pub(super) hidden: BTreeSet<Arc<str>>,
+}
+
+impl View {
+    fn redacted(&self, mut delivery: Delivery) -> Delivery {
+        if delivery
+            .application
+            .as_ref()
+            .is_some_and(|it| self.hidden.contains(it))
+        {
+            delivery.application = Some(HIDDEN_APPLICATION.into());
+        }
+        delivery
+    }
+}
+
+impl Deliveries for View {
+    fn of_uid(&self, cluster: &str, uid: &str) -> Delivery {
+        let delivery = self.clusters.get(cluster).and_then(|it| it.of_uid(uid));
+        self.redacted(delivery.cloned().unwrap_or_default())
+    }
+
+    fn of_object(&self, cluster: &str, object: &Value) -> Delivery {
+        let of_node = |it: &Arc<Resolved>| it.of_node(&Node::new(object, self.applications.as_deref()));
+        self.redacted(self.clusters.get(cluster).map(of_node).unwrap_or_default())
+    }
+
+    fn clusters(&self) -> Vec<&str> {
+        self.clusters.keys().map(String::as_str).collect()
+    }
+
+    fn uids(&self, cluster: &str, term: &DeliveryTerm) -> Vec<&str> {
+        let all = self.clusters.get(cluster).into_iter().flat_map(|it| it.iter());
+        let matching = all.filter(|(_, delivery)| term.holds(&self.redacted((*delivery).clone())));
+        matching.map(|(uid, _)| uid).collect()
+    }
+}
+
+/// Describes the first reason why the application of an object that a query includes may be wrong.
+pub(super) fn first_gap(cluster: &Cluster, resolved: &Resolved, query: &Query) -> Option<String> {
+    if resolved.has_unknown_claim {
+        return Some(
+            "has objects that a hub has delivered, but is not known as a member: set spec.managedCluster of its PediaCluster".into(),
+        );
+    }
+    let namespaces = query.confined_namespaces();
+    let is_included = |namespace: &String| {
+        let allows = |grant: &query::Grant| {
+            grant.clusters.contains(&cluster.name)
+                && (grant.namespaces.as_ref()).is_none_or(|it| it.contains(namespace))
+        };
+        namespaces.as_ref().is_none_or(|it| it.contains(&&**namespace))
+            && query
+                .grants
+                .as_ref()
+                .is_none_or(|grants| grants.iter().any(allows))
+    };
+    let mut owners = resolved
+        .owner_kinds
+        .iter()
+        .filter(|(owner, _)| is_included(&owner.namespace));
+    let gap = owners.find_map(|(owner, is_missing)| owner_gap(cluster, owner, *is_missing));
+    let mut workloads = cluster
+        .resources
+        .iter()
+        .filter(|it| ["apps", "batch"].contains(&&*it.gvr.group));
+    let gap = gap.or_else(|| workloads.find_map(resource_gap))?;
+    Some(format!(
+        "cannot tell the application of some objects, because it {gap}"
+    ))
+}
+
+fn owner_gap(cluster: &Cluster, owner: &OwnerKind, is_missing: bool) -> Option<String> {
+    let OwnerKind {
+        group,
+        kind,
+        namespace,
+    } = owner;
+    let mut resources = cluster.resources.iter();
+    let Some(synced) = resources.find(|it| it.gvr.group == *group && it.kind == *kind) else {
+        let advice = match cluster.unsynchronized_plural(group, kind) {
+            Some(plural) => sync_advice(group, plural),
+            None => sync_advice_for_kind(&format!("{kind}.{group}")),
+        };
+        return Some(format!(
+            "does not synchronize their owners of the kind {}: {advice}",
+            qualified_name(kind, group)
+        ));
+    };
+    let (included, excluded) = (
+        &synced.details.include_namespaces,
+        &synced.details.exclude_namespaces,
+    );
+    let is_left_out = !included.is_empty() && !included.contains(namespace)
+        || excluded
+            .iter()
+            .any(|it| Pattern::glob(it).overlaps(&Pattern::exact(namespace)));
+    if is_missing && synced.namespaced && is_left_out {
+        let resource = qualified_name(&synced.gvr.resource, group);
+        return Some(format!(
+            "does not synchronize {resource} in the namespace {namespace}"
+        ));
+    }
+    resource_gap(synced)
+}
+
+fn resource_gap(synced: &SyncedResource) -> Option<String> {
+    let resource = || qualified_name(&synced.gvr.resource, &synced.gvr.group);
+    if let Some(reason) = &synced.stale_reason {
+        return Some(format!("has not synchronized {}, reason: {reason}", resource()));
+    }
+    let is_needed = |path: &&String| {
+        let prunes = |field: &[&str]| {
+            let field = Vec::from_iter(field.iter().copied().map(str::to_owned));
+            FieldPath::parse(path).is_ok_and(|it| it.contains(&field))
+        };
+        prunes(&["metadata", "annotations"]) || prunes(&["metadata", "ownerReferences"])
+    };
+    let path = synced.details.prune_fields.iter().find(is_needed)?;
+    Some(format!("does not store the field {path} of {}", resource()))
+}
