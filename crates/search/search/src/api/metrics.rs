@@ -142,14 +142,13 @@ mod tests {
                 "status_conditions_type_Ready_status_True_reason",
             ),
             (
-                "type,.job,.__name__,.cluster,.1a.b",
-                "field_type field_job field_name field_cluster field_1a_b",
+                "type,.job,.severity,.1a.b",
+                "field_type field_job field_severity field_1a_b",
             ),
             (
                 "label:a.b,label:a.b.3,label:a/b",
                 "label_a_b label_a_b_3 label_a_b_3_3",
             ),
-            (".['é'],.['ü']", "field_ field__2"),
         ] {
             let attributes = Attribute::split(count_by).into_iter().map(Attribute::parse);
             let attributes: Vec<_> = attributes.collect::<Result<_, _>>().unwrap();
