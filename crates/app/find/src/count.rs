@@ -1,11 +1,11 @@
 //! Counts the objects for each value of some fields. The server counts; the groups are ordered here.
 
-use machinery::json::list;
+use machinery::json::{list, text};
 use query::Attribute;
 use serde_json::{Map, Value};
 
 use crate::sort::sorted;
-use crate::{Error, Order, Search};
+use crate::{Error, Order, Origin, Search};
 
 /// The number of objects for each combination of values.
 #[derive(Debug, Clone)]
@@ -13,6 +13,7 @@ pub struct Counts {
     /// The fields that the objects are grouped by.
     pub fields: Vec<String>,
     pub groups: Vec<Group>,
+    pub(crate) has_origins: bool,
 }
 
 /// The objects that have the same values.
@@ -21,6 +22,8 @@ pub struct Group {
     /// A value for each of [`Counts::fields`]; null if the objects lack the field.
     pub values: Vec<Value>,
     pub count: u64,
+    /// Set by [`Counts::add_origins`].
+    pub origin: Option<Origin>,
 }
 
 impl Search<'_> {
@@ -39,6 +42,7 @@ impl Search<'_> {
         let mut groups = Vec::from_iter(groups.iter().map(|group| Group {
             values: list(&group["values"]).to_vec(),
             count: group["count"].as_u64().unwrap_or_default(),
+            origin: None,
         }));
         // The sorts are stable, so the last one is the primary key.
         let by_values = (0..names.len()).rev().map(|index| (index, false));
@@ -50,7 +54,11 @@ impl Search<'_> {
             groups = sorted(groups, names.get(index).unwrap_or(&"count"), &column, descending);
         }
         let fields = names.into_iter().map(str::to_owned).collect();
-        Ok(Counts { fields, groups })
+        Ok(Counts {
+            fields,
+            groups,
+            has_origins: false,
+        })
     }
 }
 
@@ -58,7 +66,17 @@ impl Counts {
     /// Returns the header of [`Group::cells`].
     pub fn header(&self) -> Vec<String> {
         let fields = self.fields.iter().map(|name| name.to_uppercase());
-        fields.chain(["COUNT".to_owned()]).collect()
+        let origin = Origin::HEADER.into_iter().filter(|_| self.has_origins);
+        fields
+            .chain(["COUNT"].into_iter().chain(origin).map(str::to_owned))
+            .collect()
+    }
+
+    /// Returns the index of an attribute in [`Self::fields`].
+    pub fn position(&self, attribute: &Attribute) -> Option<usize> {
+        self.fields
+            .iter()
+            .position(|it| Attribute::parse(it).is_ok_and(|it| it == *attribute))
     }
 
     /// Returns a group's values by field.
@@ -68,9 +86,15 @@ impl Counts {
 }
 
 impl Group {
-    /// Returns the values, with `absent` for a missing one, and then the count.
+    /// Returns the values, with `absent` for a missing one, and then the count and the origin.
     pub fn cells(&self, absent: &str) -> Vec<String> {
-        Vec::from_iter(self.texts().map(|text| text.unwrap_or_else(|| absent.to_owned())))
+        let values = self.texts().map(|text| text.unwrap_or_else(|| absent.to_owned()));
+        values.chain(self.origin.iter().flat_map(Origin::cells)).collect()
+    }
+
+    /// Returns the value of a field that is text, or nothing.
+    pub(crate) fn value(&self, index: usize) -> &str {
+        self.values.get(index).map_or("", text)
     }
 
     fn texts(&self) -> impl Iterator<Item = Option<String>> {

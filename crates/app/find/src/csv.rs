@@ -19,6 +19,7 @@ pub fn line(cells: &[impl AsRef<str>]) -> String {
 /// # Errors
 /// Returns an [`Error`] if the search fails or has more than `max_rows` results.
 pub async fn objects(search: &mut Search<'_>, max_rows: usize) -> Result<String, Error> {
+    search.include_applications();
     let mut rows = Vec::new();
     let (mut token, mut seen) = (String::new(), BTreeSet::new());
     loop {
@@ -47,10 +48,14 @@ pub fn counts(counts: &Counts) -> String {
     csv
 }
 
-/// Formats changes, each with the paths of its fields.
+/// Formats changes, each with the paths of its fields and its application.
 pub fn changes(changes: &[Change]) -> String {
-    let mut csv = line(&Change::header(&["FIELDS"]));
-    csv.extend(changes.iter().map(|it| line(&it.cells([it.paths(usize::MAX)]))));
+    let mut csv = line(&Change::header(&["FIELDS", "APP"]));
+    csv.extend(
+        changes
+            .iter()
+            .map(|it| line(&it.cells([it.paths(usize::MAX), it.application.clone()]))),
+    );
     csv
 }
 

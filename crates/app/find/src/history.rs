@@ -9,7 +9,7 @@ use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
-use crate::{Error, Kinds, PAGE_SIZE, Search, continue_token, group_of, take_items};
+use crate::{Error, Kinds, PAGE_SIZE, Search, continue_token, group_of, take_application, take_items};
 
 const HIDDEN: &str = "(not stored)";
 const LATE_WARNING: &str = "some changes were noticed late, as after an outage: each happened within the interval shown, and \
@@ -43,6 +43,8 @@ pub struct Change {
     pub time: String,
     /// `None` unless there is both an old and a new object.
     pub fields: Option<Vec<Field>>,
+    /// Empty unless the search [includes applications](Search::include_applications).
+    pub application: String,
     /// The item that the server sent.
     pub item: Value,
     uid: String,
@@ -80,6 +82,7 @@ impl Change {
             action: text(&item["action"]).to_owned(),
             time: text(&item["time"]).to_owned(),
             fields,
+            application: String::new(),
             item,
         }
     }
@@ -121,10 +124,15 @@ impl Change {
         paths.join(",")
     }
 
-    /// Returns a row for each field, with its old and new value.
+    /// Returns a row for each field, with its old and new value and the application.
     pub fn field_rows(&self) -> Vec<Vec<String>> {
         let Some(fields) = self.fields.as_ref().filter(|fields| !fields.is_empty()) else {
-            return vec![self.cells([self.paths(0), String::new(), String::new()])];
+            return vec![self.cells([
+                self.paths(0),
+                String::new(),
+                String::new(),
+                self.application.clone(),
+            ])];
         };
         let cell = |value: &Option<Value>| match value {
             Some(Value::String(text)) => text.clone(),
@@ -134,7 +142,8 @@ impl Change {
             fields::Change::Shown(old, new) => [field.path.clone(), cell(old), cell(new)],
             fields::Change::Hidden(action) => [field.path.clone(), String::new(), format!("({action})")],
         };
-        fields.iter().map(|field| self.cells(row(field))).collect()
+        let cells = |field| self.cells(row(field).into_iter().chain([self.application.clone()]));
+        fields.iter().map(cells).collect()
     }
 }
 
@@ -167,10 +176,19 @@ impl Search<'_> {
             if page["kind"] != "ChangeList" {
                 return Err(Error::HistoryUnsupported);
             }
-            for item in take_items(&mut page) {
+            for mut item in take_items(&mut page) {
                 let versions =
                     ["oldObject", "object"].map(|key| meta::resource_version(&item[key]).to_owned());
-                let change = Change::new(item, filter.with_status, filter.keeps_objects);
+                // The annotation is not stored, so it must not show as a changed field.
+                let [_, application] = ["oldObject", "object"].map(|key| {
+                    item.get_mut(key)
+                        .filter(|_| self.has_applications)
+                        .map(take_application)
+                });
+                let change = Change {
+                    application: application.unwrap_or_default(),
+                    ..Change::new(item, filter.with_status, filter.keeps_objects)
+                };
                 // A custom resource may be stored in several versions.
                 if seen.insert((change.name(), change.uid.clone(), change.action.clone(), versions)) {
                     changes.push(change);

@@ -9,6 +9,7 @@ pub mod csv;
 mod error;
 mod history;
 mod list;
+mod origin;
 mod row;
 mod sort;
 
@@ -22,7 +23,8 @@ pub use count::{Counts, Group};
 pub use error::{Error, OptionNames, search_error};
 pub use history::{Change, History, warn_if_late};
 pub use list::EventType;
-pub use query::Kinds;
+pub use origin::Origin;
+pub use query::{Attribute, Kinds};
 pub use row::{Row, pod_cells, status};
 pub use sort::Order;
 
@@ -30,6 +32,8 @@ pub use sort::Order;
 pub const API: &str = "/apis/clusterpedia.io/v1beta1";
 /// Names the cluster that a search result comes from.
 pub const CLUSTER_ANNOTATION: &str = "shadow.clusterpedia.io/cluster-name";
+/// The parameter that makes a list or a history name the [application](application_of) of each object.
+pub const WITH_APPLICATIONS: (&str, &str) = ("withApplications", "true");
 const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
 const PAGE_SIZE: &str = "500";
 
@@ -62,6 +66,7 @@ pub struct Search<'a> {
     hub: &'a Hub,
     query: String,
     coverage: Option<Coverage>,
+    has_applications: bool,
 }
 
 impl<'a> Search<'a> {
@@ -70,7 +75,13 @@ impl<'a> Search<'a> {
             hub,
             query: query.into(),
             coverage: None,
+            has_applications: false,
         }
+    }
+
+    /// Makes lists and histories name the application of each object, which a watch cannot.
+    pub fn include_applications(&mut self) {
+        self.has_applications = true;
     }
 
     /// Returns the coverage of the least complete page so far, which an older server does not report.
@@ -79,7 +90,8 @@ impl<'a> Search<'a> {
     }
 
     fn path(&self, parameters: &[(&str, &str)]) -> String {
-        search_path(&[&[("q", &*self.query)], parameters].concat())
+        let applications = self.has_applications.then_some(WITH_APPLICATIONS);
+        search_path(&[&[("q", &*self.query)], applications.as_slice(), parameters].concat())
     }
 
     async fn get(&mut self, parameters: &[(&str, &str)]) -> Result<Value, Error> {
@@ -114,6 +126,25 @@ pub fn search_path(parameters: &[(&str, &str)]) -> String {
 /// The cluster that a search result comes from.
 pub fn cluster_of(object: &Value) -> &str {
     meta::annotation(object, CLUSTER_ANNOTATION).unwrap_or_default()
+}
+
+/// Returns the application of a search result: `NAMESPACE/NAME`, only `NAME` once it is deleted, `<hidden>`, `<unknown>`
+/// or nothing. Unless the request had [`WITH_APPLICATIONS`], this is whatever the object claims.
+pub fn application_of(object: &Value) -> &str {
+    meta::annotation(object, query::APPLICATION_ANNOTATION).unwrap_or_default()
+}
+
+/// Removes the [application](application_of) from a search result, and returns it.
+pub fn take_application(object: &mut Value) -> String {
+    let application = application_of(object).to_owned();
+    if !application.is_empty() {
+        let annotations = meta::ensure_annotations(object);
+        annotations.remove(query::APPLICATION_ANNOTATION);
+        if annotations.is_empty() {
+            meta::ensure_metadata(object).remove("annotations");
+        }
+    }
+    application
 }
 
 /// Returns the API group of an `apiVersion`.

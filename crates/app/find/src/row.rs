@@ -7,7 +7,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::list::sort_key;
-use crate::{Kinds, group_of};
+use crate::{Kinds, application_of, group_of};
 
 /// The cells of one object.
 #[derive(Debug)]
@@ -19,11 +19,14 @@ pub struct Row {
     pub created: String,
     images: String,
     pod: [String; 3],
+    application: String,
 }
 
 impl Row {
     /// The number of columns in a table that is not wide.
     pub const NARROW: usize = 6;
+    /// The number of columns in a wide table without APP, which a watch does not have.
+    pub const WATCHED: usize = 10;
 
     pub fn of(object: &Value) -> Self {
         Self {
@@ -33,6 +36,7 @@ impl Row {
             created: meta::creation_timestamp(object).to_owned(),
             images: query::images(object).join(","),
             pod: pod_cells(object),
+            application: application_of(object).to_owned(),
         }
     }
 
@@ -50,7 +54,7 @@ impl Row {
     }
 
     /// Returns the header of [`Self::cells`], with `time` for the column of the creation time.
-    pub fn header(time: &str) -> [&str; 10] {
+    pub fn header(time: &str) -> [&str; 11] {
         [
             "CLUSTER",
             "NAMESPACE",
@@ -62,6 +66,7 @@ impl Row {
             "READY",
             "RESTARTS",
             "NODE",
+            "APP",
         ]
     }
 
@@ -70,7 +75,8 @@ impl Row {
         let [cluster, namespace, kind, name] = self.key.clone();
         let key = [cluster, namespace, kinds.name(&kind, &self.group), name];
         let rest = [self.status.clone(), time.to_owned(), self.images.clone()];
-        key.into_iter().chain(rest).chain(self.pod.clone()).collect()
+        let cells = key.into_iter().chain(rest).chain(self.pod.clone());
+        cells.chain([self.application.clone()]).collect()
     }
 }
 

@@ -32,6 +32,12 @@ pub(super) fn count(options: &FindOptions, counts: &Counts, out: &mut dyn Write)
         }
         return Ok(());
     }
-    let item = |group: &Group| json!({"values": counts.values_of(group), "count": group.count});
+    let item = |group: &Group| {
+        let mut item = json!({"values": counts.values_of(group), "count": group.count});
+        if let Some(origin) = &group.origin {
+            item["source"] = origin.to_value();
+        }
+        item
+    };
     printer.values(out, counts.groups.iter().map(item).collect())
 }

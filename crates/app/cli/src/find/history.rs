@@ -42,6 +42,9 @@ pub(super) async fn history(
         keeps_objects: !printer.is_table(),
         max_changes: None,
     };
+    if printer.is_csv() || printer.is_wide() && !filter.diff {
+        search.include_applications();
+    }
     let mut changes = search.history(&request).await?;
     // The limit keeps the newest.
     changes.reverse();
@@ -75,14 +78,25 @@ fn print(
         };
         return printer.values(out, changes.into_iter().map(value).collect());
     }
+    if !diff && printer.is_wide() {
+        let rows = changes
+            .iter()
+            .map(|it| it.cells([it.paths(usize::MAX), it.application.clone()]));
+        return printer.rows(out, &Change::header(&["FIELDS", "APP"]), rows.collect());
+    }
     if !diff {
-        let limit = if printer.is_wide() { usize::MAX } else { MAX_FIELDS };
-        let rows = changes.iter().map(|change| change.cells([change.paths(limit)]));
+        let rows = changes
+            .iter()
+            .map(|change| change.cells([change.paths(MAX_FIELDS)]));
         return printer.rows(out, &Change::header(&["FIELDS"]), rows.collect());
     }
     if printer.is_csv() {
         let rows = changes.iter().flat_map(Change::field_rows);
-        return printer.rows(out, &Change::header(&["FIELD", "OLD", "NEW"]), rows.collect());
+        return printer.rows(
+            out,
+            &Change::header(&["FIELD", "OLD", "NEW", "APP"]),
+            rows.collect(),
+        );
     }
     for change in &changes {
         let mut lines = vec![format!(
@@ -166,11 +180,11 @@ T4/T5 Deleted c/web/pod/x
 
     #[test]
     fn changes_are_printed_in_every_format() {
-        let expected = "TIME,CLUSTER,NAMESPACE,KIND,NAME,CHANGE,FIELD,OLD,NEW
-T1,c,web,Pod,x,Changed,spec.image,a,'=b
-T2,c,web,Secret,x,Changed,(not stored),,
-T3,c,web,Secret,x,Changed,data.key,,(changed)
-T4/T5,c,web,Pod,x,Deleted,,,
+        let expected = "TIME,CLUSTER,NAMESPACE,KIND,NAME,CHANGE,FIELD,OLD,NEW,APP
+T1,c,web,Pod,x,Changed,spec.image,a,'=b,
+T2,c,web,Secret,x,Changed,(not stored),,,
+T3,c,web,Secret,x,Changed,data.key,,(changed),
+T4/T5,c,web,Pod,x,Deleted,,,,
 ";
         assert_eq!(printed("csv", true, false), expected);
         let table = printed("table", false, true);

@@ -26,7 +26,17 @@ pub(super) fn list(
     if objects.is_empty() && printer.report_empty(NO_OBJECTS)? {
         return Ok(());
     }
-    print(&mut printer, &mut Kinds::default(), env, None, objects, out)
+    let has_hint =
+        printer.is(&Format::Wide) && objects.iter().any(|it| find::application_of(it).contains('/'));
+    print(&mut printer, &mut Kinds::default(), env, None, objects, out)?;
+    if has_hint {
+        out.flush()?;
+        writeln!(
+            std::io::stderr(),
+            "Add --count-by app to see where each application is in Git."
+        )?;
+    }
+    Ok(())
 }
 
 pub(super) async fn watch(
@@ -62,10 +72,10 @@ fn print(
     kinds.extend(rows.iter().map(Row::kind_and_group));
     if printer.is_table() {
         let is_csv = printer.is_csv();
-        let width = if printer.is_wide() {
-            usize::MAX
-        } else {
-            Row::NARROW
+        let width = match event {
+            _ if !printer.is_wide() => Row::NARROW,
+            Some(_) => Row::WATCHED,
+            None => usize::MAX,
         };
         let header = Row::header(if is_csv { "CREATED" } else { "AGE" })
             .into_iter()

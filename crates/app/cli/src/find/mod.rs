@@ -19,7 +19,8 @@ use fleet_client::Hub;
 
 pub use self::history::History;
 pub use self::print::Output;
-use crate::Error;
+use self::print::Printer;
+use crate::{Error, Format};
 
 const FLAGS: OptionNames = OptionNames {
     sort_by: "--sort-by",
@@ -84,6 +85,9 @@ pub async fn find(
             scrape::print_config(hub, &mut search, options, out).await?
         }
         Mode::List => {
+            if Printer::new(options).is_wide() {
+                search.include_applications();
+            }
             let mut objects = search.list(order, options.limit).await?;
             limit(hub, options, &mut objects);
             list::list(options, env, objects, out)?;
@@ -92,6 +96,9 @@ pub async fn find(
         Mode::Count(fields) => {
             let mut counts = search.count(fields, order).await?;
             limit(hub, options, &mut counts.groups);
+            if !matches!(options.output, Output::Format(Format::Table | Format::Name)) {
+                counts.add_origins(hub).await;
+            }
             count::count(options, &counts, out)?;
         }
         Mode::History(filter) => history::history(hub, &mut search, options, filter, out).await?,

@@ -1,5 +1,7 @@
 //! Tests `find` against a server that returns pages of two items.
 
+mod applications;
+
 use std::sync::{Arc, Mutex};
 
 use find::{CLUSTER_ANNOTATION, take_items};
@@ -11,8 +13,8 @@ use fleet_client::{HubLocation, Namespaces};
 const KUBECONFIG: &str = "{clusters: [{name: a, cluster: {server: 'http://127.0.0.1:1'}}], users: [{name: a, user: {}}], \
     contexts: [{name: a, context: {cluster: a, user: a}}], current-context: a}";
 
-/// Runs `find` with flags such as `sort-by=name reverse`. `respond` maps a URL query to the unpaged response. Returns
-/// the output or the error, and the URL queries.
+/// Runs `find` with flags such as `sort-by=name reverse`. `respond` maps a search's URL query, or another request's path, to
+/// the unpaged response. Returns the output or the error, and the URL queries.
 async fn run(
     flags: &str,
     respond: impl Fn(&str) -> Value + Clone + Send + Sync + 'static,
@@ -24,6 +26,7 @@ async fn run(
             ("sort-by", field) => options.sort_by = Some(field.to_owned()),
             ("count-by", fields) => options.mode = Mode::Count(fields.to_owned()),
             ("limit", count) => options.limit = count.parse().ok(),
+            ("changed-since", _) => options.mode = Mode::History(History::default()),
             ("compare", _) => options.mode = Mode::Compare,
             ("reverse", _) => options.reverse = true,
             ("no-headers", _) => options.no_headers = true,
@@ -41,16 +44,23 @@ async fn run(
     let seen = queries.clone();
     hub.client = k8s_client::Client::from_service(tower::service_fn(
         move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
-            let query = request.uri().query().unwrap_or_default();
+            let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
+            let is_search = path.starts_with(API);
+            let query = if is_search { query } else { path };
             seen.lock().unwrap().push(query.to_owned());
             let start = query
                 .split_once("continue=")
                 .map_or(0, |(_, token)| token.parse().unwrap_or(0));
             let mut page = respond(query);
-            let items = take_items(&mut page);
-            page["items"] = items.iter().skip(start).take(2).cloned().collect();
-            page["continue"] = json!((start + 2 < items.len()).then(|| (start + 2).to_string()));
-            let response = http::Response::builder().header("content-type", "application/json");
+            if is_search {
+                let items = take_items(&mut page);
+                page["items"] = items.iter().skip(start).take(2).cloned().collect();
+                page["continue"] = json!((start + 2 < items.len()).then(|| (start + 2).to_string()));
+            }
+            let code = u16::try_from(page["code"].as_u64().unwrap_or(200)).unwrap();
+            let response = http::Response::builder()
+                .status(code)
+                .header("content-type", "application/json");
             std::future::ready(response.body(page.to_string()))
         },
     ));
@@ -148,7 +158,7 @@ async fn control_characters_do_not_break_table_rows() {
         ("no-headers", "a   -   Widget   w   =1,^[[2J...   <unknown>\n"),
         (
             "o=csv",
-            "CLUSTER,NAMESPACE,KIND,NAME,STATUS,CREATED,IMAGES,READY,RESTARTS,NODE\r\na,,Widget,w,\"'=1,^[[2J\\nb\",,,,,\r\n",
+            "CLUSTER,NAMESPACE,KIND,NAME,STATUS,CREATED,IMAGES,READY,RESTARTS,NODE,APP\r\na,,Widget,w,\"'=1,^[[2J\\nb\",,,,,,\r\n",
         ),
         ("o=custom-columns=PHASE:.status.phase", "PHASE\n=1,^[[2J...\n"),
         ("o=custom-columns=NAME:.metadata.name no-headers", "w\n"),
@@ -157,7 +167,7 @@ async fn control_characters_do_not_break_table_rows() {
     }
     assert_eq!(
         run("o=csv no-headers limit=1", pods).await.0,
-        "a,web,Pod,p1,,2026-01-02T00:00:00Z,nginx,0/1,0,\r\n"
+        "a,web,Pod,p1,,2026-01-02T00:00:00Z,nginx,0/1,0,,\r\n"
     );
     assert_eq!(run("o=csv", |_| json!({})).await.0.lines().count(), 1);
 }
@@ -359,6 +369,6 @@ async fn a_pod_has_its_readiness_restarts_and_node() {
     };
     assert_eq!(
         run("o=csv no-headers", pod).await.0,
-        "a,web,Pod,p,Running (not ready),,,1/2,91,n\r\n"
+        "a,web,Pod,p,Running (not ready),,,1/2,91,n,\r\n"
     );
 }

@@ -41,6 +41,10 @@ tombolo get subscription web -o yaml"),
 tombolo find kind:pod 'image:nginx*' -status.phase:Running
 # Find what is broken in the production clusters
 tombolo find is:unhealthy cluster:env=prod
+# Find the applications that run an image, and where they are in Git
+tombolo find 'image:nginx:<1.26' --count-by app -o wide
+# Find the Deployments that were not delivered from the hub
+tombolo find kind:deployment is:unmanaged
 # Count the nodes of each kubelet version
 tombolo find kind:node --count-by status.nodeInfo.kubeletVersion
 # Show how one Deployment differs between clusters

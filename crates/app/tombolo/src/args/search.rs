@@ -16,8 +16,9 @@ use super::roles::RoleArgs;
 #[command(group = ArgGroup::new("period").multiple(true).conflicts_with_all(["watch", "count_by", "compare", "sort_by", "reverse"]))]
 pub(crate) struct FindArgs {
     /// Terms that must all match: kind:pod, is:unhealthy, status:CrashLoopBackOff, image:nginx*, cluster:edge-*,
-    /// cluster:env=prod, ns:web, name:api-*, label:app=web, age:<1d, any field such as spec.replicas:>3, or a part of a
-    /// name. A leading - negates a term; OR and parentheses combine terms.
+    /// cluster:env=prod, ns:web, name:api-*, label:app=web, age:<1d, app:shop, app:NAMESPACE/shop, is:unmanaged,
+    /// is:retained, any field such as spec.replicas:>3, or a part of a name.
+    /// A leading - negates a term; OR and parentheses combine terms.
     #[arg(required_unless_present = "period", value_name = "TERM")]
     pub(crate) terms: Vec<String>,
     /// The same as the term ns:NAME.
@@ -30,7 +31,7 @@ pub(crate) struct FindArgs {
     #[arg(long, conflicts_with = "watch")]
     pub(crate) strict: bool,
     /// Count the objects for each value of these fields, separated by commas: cluster, namespace, kind, name, image,
-    /// status, label:KEY or a field path.
+    /// status, app, label:KEY or a field path. With app, -o wide adds the repository, path and commit of its Source.
     #[arg(long, value_name = "FIELDS", conflicts_with = "watch")]
     pub(crate) count_by: Option<String>,
     /// Show how the one object that matches differs between clusters.
