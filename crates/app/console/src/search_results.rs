@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use find::{cluster_of, search_error, search_path};
+use find::{WITH_APPLICATIONS, application_of, cluster_of, search_error, search_path};
 use fleet_status::overview::text;
 use k8s_client::{Client, ResponseFormat, WatchEvent};
 use machinery::{ApiError, Reason, meta};
@@ -30,6 +30,8 @@ pub(crate) struct Row {
     pub(crate) status: Option<Status>,
     /// A pod's readiness, restarts and node.
     pub(crate) pod: [String; 3],
+    /// Only a list names it, so it is empty for an object that a watch has added.
+    pub(crate) application: String,
 }
 
 impl From<&Value> for Row {
@@ -40,6 +42,7 @@ impl From<&Value> for Row {
             created: meta::creation_timestamp(object).to_owned(),
             status: crate::pages::object_status(object),
             pod: find::pod_cells(object),
+            application: String::new(),
         }
     }
 }
@@ -99,9 +102,14 @@ impl SearchResults {
         query: String,
         token: String,
     ) -> Result<watch::Receiver<Self>, ApiError> {
-        let listed = SearchResults::list(&client, &[("q", &query), ("continue", &token)]).await?;
+        let listed =
+            SearchResults::list(&client, &[("q", &query), ("continue", &token), WITH_APPLICATIONS]).await?;
+        let row = |object| Row {
+            application: application_of(object).to_owned(),
+            ..Row::from(object)
+        };
         let results = Self {
-            objects: listed.objects.iter().map(Row::from).collect(),
+            objects: listed.objects.iter().map(row).collect(),
             next: listed.next,
             warnings: listed.warnings,
             resource_version: listed.resource_version,
@@ -147,7 +155,13 @@ impl SearchResults {
         };
         match self.objects.iter().position(|it| it.key == object.key) {
             Some(index) if is_deleted => drop(self.objects.remove(index)),
-            Some(index) => self.objects[index] = object,
+            Some(index) => {
+                let application = std::mem::take(&mut self.objects[index].application);
+                self.objects[index] = Row {
+                    application,
+                    ..object
+                };
+            }
             None => {
                 let index = self.objects.partition_point(|it| it.key < object.key);
                 if !is_deleted && is_on_page(index) && self.objects.len() < 2 * PAGE_SIZE {
@@ -181,6 +195,28 @@ mod tests {
         assert_eq!(
             Vec::from_iter(results.objects.iter().map(|it| &it.api_version)),
             ["a.io/v1", "b.io/v2"]
+        );
+    }
+
+    #[test]
+    fn an_event_neither_removes_nor_claims_an_application() {
+        let object = |name: &str| json!({"metadata": {"name": name, "annotations": {"search.tombolo.io/application": "x/forged"}}});
+        let listed = Row {
+            application: "a/shop".into(),
+            ..Row::from(&object("a"))
+        };
+        let mut results = SearchResults {
+            objects: vec![listed],
+            next: String::new(),
+            warnings: Vec::new(),
+            resource_version: String::new(),
+        };
+        for name in ["a", "b"] {
+            results.apply(WatchEvent::Modified(object(name)), true);
+        }
+        assert_eq!(
+            Vec::from_iter(results.objects.iter().map(|it| &it.application)),
+            ["a/shop", ""]
         );
     }
 

@@ -71,7 +71,7 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
         title: name.to_owned(),
         ..Page::default()
     };
-    let (object, warnings) = match read(source, &member, target).await {
+    let (mut object, warnings) = match read(source, &member, target).await {
         Some(Ok(found)) => found,
         absent => {
             if show_deletion(source, &member, target, &mut page).await.is_none() {
@@ -81,6 +81,7 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
             return Ok(page);
         }
     };
+    let application = find::take_application(&mut object);
     let (owners, dependents, events, logs) = tokio::join!(
         owners(source, target, &object),
         dependents(source, cluster, &object),
@@ -103,6 +104,10 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
             warnings
                 .iter()
                 .map(|it| Block::Notice(Health::Warning.status(it))),
+        ),
+        Section::card(
+            (!application.is_empty())
+                .then(|| Block::Facts(vec![("Application", search::application(&application))])),
         ),
         pod::section(cluster, &object),
         Section::new("Owners", owners).half(),
@@ -200,6 +205,7 @@ async fn search_one(source: &Source, target: Object<'_>) -> Result<Option<(Value
         ("clusters", target.cluster),
         ("namespaces", target.namespace),
         ("names", target.name),
+        find::WITH_APPLICATIONS,
     ];
     let found = SearchResults::<Value>::list(&source.hub.client, &parameters).await?;
     let group = |api_version| split_api_version(api_version).0;
@@ -234,7 +240,11 @@ async fn read(source: &Arc<Source>, member: &Member, target: Object<'_>) -> Load
         source
             .poll(&server, &target.href(), POLL, get)
             .await?
-            .map(|object| (object, Vec::new())),
+            .map(|mut object| {
+                // Only search may name an application.
+                find::take_application(&mut object);
+                (object, Vec::new())
+            }),
     )
 }
 

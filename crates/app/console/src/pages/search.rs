@@ -59,6 +59,15 @@ pub(crate) fn status(object: &Value) -> Option<Status> {
     Some(health.status(text))
 }
 
+/// Shows the application of a search result. One that is hidden, unknown or deleted has no namespace, and no page.
+pub(super) fn application(name: &str) -> Cell {
+    if name.contains('/') {
+        link(name, format!("/applications/{name}")).into()
+    } else {
+        name.into()
+    }
+}
+
 pub(super) fn table(objects: &[Row]) -> Block {
     let kinds = Kinds::from_iter(objects.iter().map(|it| (&*it.key[3], &*it.key[4])));
     let rows = objects.iter().map(|it| {
@@ -79,6 +88,7 @@ pub(super) fn table(objects: &[Row]) -> Block {
             restarts.into(),
             kinds.name(kind, group).into(),
             namespace.into(),
+            application(&it.application),
             pod::node_link(cluster, &node),
             Cell::Time(it.created.clone()),
         ]
@@ -92,6 +102,7 @@ pub(super) fn table(objects: &[Row]) -> Block {
             "Restarts",
             "Kind",
             "Namespace",
+            "Application",
             "Node",
             "Created",
         ],
@@ -123,7 +134,7 @@ fn tabs(line: &str, location: &Location) -> Vec<Block> {
         Some(View::Counts(_)) => (
             "count",
             "Count by",
-            &["cluster", "namespace", "kind", "status", "image"][..],
+            &["cluster", "namespace", "kind", "status", "image", "app"][..],
         ),
         Some(View::History(_)) => ("since", "In the last", &["10m", "1h", "24h", "7d"][..]),
         Some(View::Comparison) => ("compare", "", &[][..]),
@@ -245,6 +256,12 @@ fn help() -> Section {
         ("image:nginx:1.27", "by a container image"),
         ("status:CrashLoopBackOff", "by the column Status"),
         ("is:unhealthy", "what is broken, of any kind"),
+        (
+            "app:shop app:default/web-*",
+            "by the application that delivers it",
+        ),
+        ("is:unmanaged", "what was made by hand or by another tool"),
+        ("is:retained", "what is kept after its application dropped it"),
         ("spec.replicas:>3", "by any field"),
         ("-status.phase:Running", "a minus negates a term"),
     ];

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use application::plan::fields::{self, Field};
-use find::{Change, Comparison, Counts, Group, History, OptionNames, Search, csv};
+use find::{Attribute, Change, Comparison, Counts, Group, History, OptionNames, Search, csv};
 use fleet_client::Hub;
 use fleet_status::overview::pluralize;
 use machinery::{ApiError, Reason, meta};
 use serde_json::Value;
 
-use super::{Location, ROWS, count, href, names};
+use super::{Location, ROWS, count, href, names, search};
 use crate::source::{Source, api_error, refusal};
-use crate::view::{Block, Cell, Event, Health, link};
+use crate::view::{Bar, Block, Cell, Event, Health, link};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_CHANGES: usize = 20_000;
@@ -44,7 +44,7 @@ pub(crate) struct Found {
 }
 
 enum Shown {
-    Bars(Vec<(String, i128)>),
+    Bars(Vec<Bar>),
     Timeline(Vec<Event>),
     Comparison(Comparison),
 }
@@ -61,7 +61,7 @@ impl View {
     }
 
     async fn load(self, hub: Hub, query: String) -> Result<Found, find::Error> {
-        let mut search = Search::new(&hub, query);
+        let mut search = Search::new(&hub, &query);
         let (shown, total) = match self {
             Self::Counts(fields) => {
                 let counts = search.count(&fields, None).await?;
@@ -69,7 +69,7 @@ impl View {
                     .groups
                     .iter()
                     .take(MAX_SHOWN)
-                    .map(|group| bar(&counts, group));
+                    .map(|group| bar(&query, &counts, group));
                 (Shown::Bars(bars.collect()), counts.groups.len())
             }
             Self::History(since) => {
@@ -114,7 +114,7 @@ impl View {
             }
             Shown::Bars(all) => {
                 let (shown, pager) = location.paginate("rows", all, ROWS);
-                blocks.push(Block::Bars(all[0].1, shown.to_vec()));
+                blocks.push(Block::Bars(all[0].value, shown.to_vec()));
                 blocks.extend(pager);
             }
             Shown::Timeline(all) => {
@@ -150,6 +150,7 @@ async fn changes(hub: &Hub, search: &mut Search<'_>, since: &str) -> Result<Vec<
         max_changes: Some(MAX_CHANGES),
         ..History::default()
     };
+    search.include_applications();
     let changes = search.history(&filter).await?;
     find::warn_if_late(hub, &changes);
     Ok(changes)
@@ -165,7 +166,11 @@ pub(super) async fn export(
     let mut search = Search::new(&hub, query);
     let text = match View::of(location) {
         None => csv::objects(&mut search, MAX_CSV_ROWS).await,
-        Some(View::Counts(fields)) => search.count(&fields, None).await.map(|it| csv::counts(&it)),
+        Some(View::Counts(fields)) => {
+            let mut counts = search.count(&fields, None).await.map_err(find_error)?;
+            counts.add_origins(&hub).await;
+            Ok(csv::counts(&counts))
+        }
         Some(View::History(since)) => changes(&hub, &mut search, &since)
             .await
             .map(|it| csv::changes(&it)),
@@ -185,9 +190,38 @@ fn plain(value: &Value) -> String {
     }
 }
 
-fn bar(counts: &Counts, group: &Group) -> (String, i128) {
-    let values = Vec::from_iter(counts.values_of(group).values().map(plain));
-    (values.join(" · "), group.count.into())
+fn bar(query: &str, counts: &Counts, group: &Group) -> Bar {
+    let column = counts.position(&Attribute::App);
+    let part = |(index, value): (usize, &Value)| match value.as_str() {
+        Some(name) if column == Some(index) => search::application(name),
+        Some(_) | None => plain(value).into(),
+    };
+    let narrowed = column.and_then(|_| narrow(query, &counts.fields, &group.values));
+    Bar {
+        caption: group.values.iter().enumerate().map(part).collect(),
+        value: group.count.into(),
+        href: narrowed.as_deref().map(href::search).unwrap_or_default(),
+    }
+}
+
+/// Returns the query for the objects of one group, unless a term would also select other values.
+fn narrow(query: &str, fields: &[String], values: &[Value]) -> Option<String> {
+    let term = |(field, value): (&String, &Value)| match (&**field, value.as_str()) {
+        ("app", None) => Some(r#"-app:*,"<hidden>","<unknown>""#.to_owned()),
+        // The name of a deleted application would also match its namesakes.
+        ("app", Some(name)) if !name.contains(['/', '<']) => Some(format!("app:{name} -app:*/*")),
+        ("app" | "cluster" | "ns" | "namespace" | "kind" | "name" | "image", Some(value)) => {
+            (!value.contains(['"', '\\'])).then(|| format!("{field}:\"{value}\""))
+        }
+        _ => None,
+    };
+    let terms: Option<Vec<String>> = fields.iter().zip(values).map(term).collect();
+    let (open, close) = if query.contains("OR") {
+        ("(", ")")
+    } else {
+        ("", "")
+    };
+    Some(format!("{open}{query}{close} {}", terms?.join(" ")))
 }
 
 fn event(change: &Change) -> Event {
@@ -224,6 +258,7 @@ fn event(change: &Change) -> Event {
                 late.unwrap_or_default()
             ))
             .link(object.href()),
+        application: (!change.application.is_empty()).then(|| search::application(&change.application)),
         fields: Cell::Code(fields),
     }
 }
@@ -287,4 +322,35 @@ fn comparison(result: &Comparison) -> Vec<Block> {
         Block::Paragraph(summary),
         Block::table(["", "Clusters", "Differences from the baseline"], rows),
     ]
+}
+
+#[test]
+fn a_count_by_application_links_to_its_objects() {
+    let check = |query: &str, fields: &str, values: Value| {
+        let fields = Vec::from_iter(fields.split(',').map(str::to_owned));
+        narrow(query, &fields, machinery::json::list(&values)).unwrap_or_default()
+    };
+    assert_eq!(
+        check("a OR b", "app,ns", serde_json::json!(["<hidden>", "web"])),
+        r#"(a OR b) app:"<hidden>" ns:"web""#
+    );
+    assert_eq!(
+        check("a", "app", serde_json::json!([null])),
+        r#"a -app:*,"<hidden>","<unknown>""#
+    );
+    assert_eq!(
+        check("a", "app", serde_json::json!(["gone"])),
+        "a app:gone -app:*/*"
+    );
+    assert_eq!(
+        check("a", "app,status", serde_json::json!(["a/shop", "Error"])),
+        ""
+    );
+    for name in ["<hidden>", "<unknown>", "deleted"] {
+        assert_eq!(search::application(name), name.into());
+    }
+    assert_eq!(
+        search::application("a/shop"),
+        link("a/shop", "/applications/a/shop".into()).into()
+    );
 }

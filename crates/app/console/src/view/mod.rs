@@ -230,7 +230,16 @@ impl From<String> for Column {
 pub(crate) struct Event {
     pub(crate) time: Cell,
     pub(crate) status: Status,
+    pub(crate) application: Option<Cell>,
     pub(crate) fields: Cell,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Bar {
+    pub(crate) caption: Vec<Cell>,
+    pub(crate) value: i128,
+    /// The page with what is counted, or empty.
+    pub(crate) href: String,
 }
 
 /// Boxes and the lines between them, in the coordinates of the SVG.
@@ -272,7 +281,7 @@ pub(crate) enum Block {
     /// A caption, and links of which one is the current page.
     Tabs(&'static str, Vec<(Link, bool)>),
     /// The longest value, and each bar's caption and value.
-    Bars(i128, Vec<(String, i128)>),
+    Bars(i128, Vec<Bar>),
     Timeline(Vec<Event>),
     /// A title, and lines with their CSS class.
     Diff(String, Vec<(&'static str, String)>),

@@ -66,10 +66,18 @@ fn markup_in_any_string_stays_text() {
         Block::Paragraph(bad()),
         Block::Group(tiles().remove(0)),
         Block::Tabs(BAD, vec![(link(BAD, bad()), true)]),
-        Block::Bars(1, vec![(bad(), 1)]),
+        Block::Bars(
+            1,
+            vec![Bar {
+                caption: cells(),
+                value: 1,
+                href: bad(),
+            }],
+        ),
         Block::Timeline(vec![Event {
             time: BAD.into(),
             status: status(),
+            application: Some(BAD.into()),
             fields: BAD.into(),
         }]),
         Block::Diff(bad(), vec![(BAD, bad())]),
