@@ -4,10 +4,6 @@ use query::{Attribute, DeliveryTest, Filter, Gvr, Query, Test};
 
 use super::{Builder, Callback, Dialect, Param};
 
-/// Lets SQLite count the pods of each controller without reading their rows. Every query also works without it.
-pub(crate) const CREATE_CONTROLLER_INDEX: &str = "CREATE INDEX IF NOT EXISTS search_objects_controller
-    ON search_objects (type, cluster, owner_uid, namespace, uid)";
-
 /// Returns a test that every match passes, and whose UIDs SQLite therefore looks up.
 pub(crate) fn required_delivery(query: &Query) -> Option<&DeliveryTest> {
     let mut required = query
@@ -23,12 +19,10 @@ pub(crate) fn required_delivery(query: &Query) -> Option<&DeliveryTest> {
 }
 
 /// Whether a count treats all pods of a controller in a namespace alike.
-pub(crate) fn counts_by_controller(query: &Query) -> bool {
+pub(crate) fn counts_by_delivery_uid(query: &Query) -> bool {
     let is_shared = |test: &&Test| {
-        matches!(
-            test,
-            Test::Cluster(_) | Test::Resource(_) | Test::Namespace(_) | Test::Delivery(_)
-        )
+        matches!(test, Test::Cluster(_) | Test::Resource(_) | Test::Namespace(_))
+            || matches!(test, Test::Delivery(it) if it.term.is_inherited())
     };
     let is_shared_attribute = |it: &Attribute| {
         matches!(
@@ -41,7 +35,6 @@ pub(crate) fn counts_by_controller(query: &Query) -> bool {
         && (query.filters.iter()).all(|it: &Filter| it.test.leaves().iter().all(is_shared))
         && query.owner.is_none()
         && query.where_sql.is_none()
-        && required_delivery(query).is_none()
 }
 
 impl Builder<'_> {
@@ -114,30 +107,6 @@ impl Builder<'_> {
                 "s.cluster >= {} AND s.type = (SELECT min(type) FROM search_streams WHERE cluster = s.cluster)",
                 self.bind_text(first)
             ),
-        )
-    }
-
-    /// Builds SQLite's statement for a query that [`counts_by_controller`].
-    pub(super) fn groups_by_controller(&mut self, query: &Query, columns: &str) -> String {
-        let conditions = self.conditions(query, None);
-        let types =
-            |is_pod| (self.snapshot).type_ids(|it| it.is_pods() == is_pod && query.includes_resource(it));
-        let (pods, others) = (types(true), types(false));
-        let (pods, others) = (self.integer_in("o.type", pods), self.integer_in("o.type", others));
-        let from = format!(
-            "FROM search_objects o WHERE {} AND {}",
-            conditions.keys, conditions.rows
-        );
-        let namespace = if query.count_by.contains(&Attribute::Namespace) {
-            ", o.namespace"
-        } else {
-            ""
-        };
-        format!(
-            "SELECT count(*){columns} {from} AND {pods} AND +o.owner_uid IS NOT NULL GROUP BY o.cluster, o.owner_uid{namespace}
-             UNION ALL SELECT 1{columns} {from} AND {pods} AND o.owner_uid IS NULL
-                 AND o.cluster IN (SELECT cluster FROM search_streams)
-             UNION ALL SELECT 1{columns} {from} AND {others}"
         )
     }
 }

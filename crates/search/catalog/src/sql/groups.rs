@@ -6,7 +6,6 @@
 use query::{Attribute, PathSegment, Query};
 
 use super::conditions::SEARCHABLE_JSON;
-use super::delivery::counts_by_controller;
 use super::mysql::EVALUATED_IN_RUST;
 use super::{Builder, Callback, Dialect, IndexLookup, Statement};
 use crate::page::Snapshot;
@@ -44,10 +43,6 @@ pub(crate) fn groups(
     }
     let expressions = Vec::from_iter(attributes.iter().map(|it| sql.column(it, "o")));
     let columns: String = expressions.iter().map(|it| format!(", {it}")).collect();
-    if dialect == Dialect::Sqlite && counts_by_controller(query) {
-        let text = sql.groups_by_controller(query, &columns);
-        return sql.finish(text);
-    }
     let from_and_where = sql.build_from_and_where(query, lookup, true);
     sql.finish(match dialect {
         // On SQLite, select one row per object and group them in Rust. SQLite implements `GROUP BY` by sorting, which
@@ -67,6 +62,19 @@ pub(crate) fn groups(
             format!("SELECT count(*){columns} {from_and_where} GROUP BY NULL{digests}")
         }
     })
+}
+
+/// Selects the same rows from SQLite's `search_delivery_counts`, for a query that [`super::counts_by_delivery_uid`].
+pub(crate) fn groups_by_delivery_uid(snapshot: &Snapshot, query: &Query) -> Statement {
+    let mut sql = Builder::new(Dialect::Sqlite, snapshot);
+    let expressions = Vec::from_iter(query.count_by.iter().map(|it| sql.column(it, "o")));
+    let conditions = sql.conditions(query, None);
+    sql.finish(format!(
+        "SELECT o.objects, {} FROM (SELECT *, NULL AS owner_uid FROM search_delivery_counts) o WHERE {} AND {}",
+        expressions.join(", "),
+        conditions.keys,
+        conditions.rows
+    ))
 }
 
 /// Whether SQLite's summaries and postings have every attribute of a count.

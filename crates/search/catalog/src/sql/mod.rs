@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use query::{Condition, DeliveryTest, FieldPath, ImageFilter, PathSegment, Pattern};
 
 pub(crate) use conditions::reads_only_summary;
-pub(crate) use delivery::{CREATE_CONTROLLER_INDEX, required_delivery};
-pub(crate) use groups::{counts_by_field, counts_by_summary, groups};
+pub(crate) use delivery::{counts_by_delivery_uid, required_delivery};
+pub(crate) use groups::{counts_by_field, counts_by_summary, groups, groups_by_delivery_uid};
 pub(crate) use select::{IndexLookup, count, select, summaries};
 
 use crate::page::Snapshot;

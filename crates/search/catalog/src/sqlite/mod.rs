@@ -2,6 +2,7 @@
 
 mod backfill;
 mod callbacks;
+mod delivery_counts;
 mod history;
 mod read;
 mod write;
@@ -174,6 +175,7 @@ fn open_and_migrate(path: &Path, initial_sequence_sql: &str) -> Result<(Connecti
     for migration in crate::pending_migrations(&MIGRATIONS, version)? {
         transaction.execute_batch(migration)?;
     }
+    transaction.execute_batch(delivery_counts::CREATE_TABLES)?;
     if !exists {
         transaction.execute_batch(initial_sequence_sql)?;
     }

@@ -13,6 +13,7 @@ use rusqlite::{Connection, OptionalExtension as _, params_from_iter};
 use serde_json::json;
 
 use super::callbacks;
+use super::delivery_counts;
 use crate::count::CountsBuilder;
 use crate::journal::{EventsBuilder, JournalRow};
 use crate::page::{self, BorrowedRow, PageBuilder, Snapshot};
@@ -171,15 +172,16 @@ pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Er
         lookup = Some(summary_lookup(connection, &snapshot, query, Vec::new())?);
     }
     let mut counts = CountsBuilder::new(query, &snapshot);
-    each_row(
-        connection,
-        sql::groups(Dialect::Sqlite, &snapshot, query, lookup.as_ref()),
-        |row| {
-            let columns = (1..=query.count_by.len()).map(|at| Ok(row.get_ref(at)?.as_str_or_null()?));
-            counts.push(row.get(0)?, &columns.collect::<Result<Vec<_>, Error>>()?)?;
-            Ok(true)
-        },
-    )?;
+    let statement = if sql::counts_by_delivery_uid(query) && delivery_counts::are_current(connection)? {
+        sql::groups_by_delivery_uid(&snapshot, query)
+    } else {
+        sql::groups(Dialect::Sqlite, &snapshot, query, lookup.as_ref())
+    };
+    each_row(connection, statement, |row| {
+        let columns = (1..=query.count_by.len()).map(|at| Ok(row.get_ref(at)?.as_str_or_null()?));
+        counts.push(row.get(0)?, &columns.collect::<Result<Vec<_>, Error>>()?)?;
+        Ok(true)
+    })?;
     Ok(counts.finish())
 }
 

@@ -14,6 +14,7 @@ use serde_json::json;
 use tokio::sync::{oneshot, watch};
 
 use super::callbacks::terms_of;
+use super::delivery_counts::{self, Deltas};
 use super::history;
 use crate::record::{ObjectColumns, hash};
 use crate::{Batch, Change, Cursor, Error, MAX_TRANSACTION_ROWS, Retention, WriteCounts, sql};
@@ -34,7 +35,7 @@ pub(super) fn run(
     env: &clock::Env,
 ) {
     // In the database of an earlier release this reads every object. Queries go on meanwhile.
-    if let Err(error) = connection.execute_batch(sql::CREATE_CONTROLLER_INDEX) {
+    if let Err(error) = delivery_counts::rebuild_if_stale(&mut connection) {
         tracing::warn!(%error, "cannot index the search database; counts by application will be slow");
     }
     while let Ok(first) = queue.recv() {
@@ -114,6 +115,7 @@ fn commit(
         "UPDATE search_state SET sequence = ?1 WHERE sequence <> ?1",
         [sequence],
     )?;
+    delivery_counts::advance(&transaction, before, sequence)?;
     transaction.commit()?;
     Ok((written, sequence.cast_unsigned()))
 }
@@ -126,6 +128,9 @@ struct ExistingRow {
     digest: i64,
     labels: Vec<i64>,
     summary: i64,
+    kind: String,
+    uid: Option<String>,
+    owner_uid: Option<String>,
 }
 
 /// A row of `search_summaries`: type, kind, whether unhealthy, status and images.
@@ -162,6 +167,7 @@ pub(super) const ADD_SUMMARY: &str = "INSERT OR IGNORE INTO search_summaries VAL
 pub(super) const ADD_POSTING: &str = "INSERT OR IGNORE INTO search_postings (type, cluster, namespace, name, term, object) VALUES (?, ?, ?, ?, ?, ?)";
 
 struct Writer<'a> {
+    connection: &'a Connection,
     now: i64,
     sequence: i64,
     find_type: Statement<'a>,
@@ -187,6 +193,7 @@ impl<'a> Writer<'a> {
         const KEY_CONDITION: &str = "type = ?1 AND cluster = ?2 AND namespace = ?3 AND name = ?4";
         let prepare = |text: &str| connection.prepare(text);
         Ok(Self {
+            connection,
             now,
             sequence: connection.query_row(sql::SELECT_STATE, [], |row| row.get(0))?,
             find_type: prepare(&format!("SELECT {}", sql::SELECT_TYPE_ID))?,
@@ -197,7 +204,7 @@ impl<'a> Writer<'a> {
             )?,
             set_cursor: prepare("INSERT OR REPLACE INTO search_streams VALUES (?, ?, ?, ?)")?,
             find_object: prepare(&format!(
-                "SELECT type, kind, unhealthy, status, images, id, digest, labels \
+                "SELECT type, kind, unhealthy, status, images, id, digest, labels, uid, owner_uid \
                  FROM search_objects WHERE {KEY_CONDITION}"
             ))?,
             copy_to_journal: prepare(
@@ -250,7 +257,7 @@ impl<'a> Writer<'a> {
             }
             None => self.add_stream.execute((cluster, type_id))?,
         };
-        let mut written = WriteCounts::default();
+        let (mut written, mut deltas) = (WriteCounts::default(), Deltas::new(gvr));
         for change in &batch.changes {
             let (namespace, name) = change.key();
             let key = (type_id, cluster, namespace, name);
@@ -264,7 +271,26 @@ impl<'a> Writer<'a> {
             };
             *counter += 1;
             self.apply_change(key, &batch.kind, existing.as_ref(), new)?;
+            if let Some(old) = &existing {
+                deltas.add(
+                    namespace,
+                    &old.kind,
+                    old.uid.as_deref(),
+                    old.owner_uid.as_deref(),
+                    -1,
+                );
+            }
+            if let Some(new) = new {
+                deltas.add(
+                    namespace,
+                    &batch.kind,
+                    new.uid.as_deref(),
+                    new.owner_uid.as_deref(),
+                    1,
+                );
+            }
         }
+        deltas.write(self.connection, type_id, cluster)?;
         Ok(Some(written))
     }
 
@@ -275,6 +301,9 @@ impl<'a> Writer<'a> {
                 digest: row.get(6)?,
                 labels: terms_of(row.get_ref(7)?.as_blob()?).collect(),
                 summary: summary_term(stored_summary(row)?),
+                kind: row.get(1)?,
+                uid: row.get(8)?,
+                owner_uid: row.get(9)?,
             })
         };
         self.find_object.query_row(key, read).optional()
