@@ -10,7 +10,7 @@ use fleet_api::{reasons, releases, secret};
 use jiff::Timestamp;
 use machinery::json::list;
 use machinery::patch::merge_patch;
-use machinery::{conditions, meta};
+use machinery::{ObjectKey, conditions, meta};
 use serde_json::{Value, json};
 
 use crate::command::Operation;
@@ -109,6 +109,15 @@ fn inventory(stored: &StoredRevision) -> BTreeSet<String> {
     let objects = [stored.objects(), stored.hooks(), stored.crds()];
     let entry = |it| format!("{}/{}/{}", meta::kind(it), meta::namespace(it), meta::name(it));
     objects.iter().flatten().map(entry).collect()
+}
+
+/// Returns whether a HelmRelease is in its desired state, and has a namespaced object in it.
+pub fn has_object(release: &Value, kind: &str, key: &ObjectKey) -> bool {
+    let (status, entry) = (HelmRelease::view(release).status(), format!("{kind}/{key}"));
+    !meta::is_deleting(release)
+        && status.phase() == Some("deployed")
+        && status.observed_generation() == Some(meta::generation(release))
+        && status.objects().as_slice().iter().any(|it| *it == entry)
 }
 
 fn changes(old: &Value, status: Value) -> Option<Value> {

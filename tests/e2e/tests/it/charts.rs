@@ -525,3 +525,39 @@ fn waves(up: &Up, charts: &Charts) {
     );
     until(&hub, "get rollout app", &["Complete"]);
 }
+
+#[test]
+fn a_rollback_by_hand_does_not_cost_another_release_its_object() {
+    let Some(bench) = Bench::find() else {
+        return;
+    };
+    let charts = Charts::start(&bench, "helm4");
+    let up = Up::start(&bench, &["--members=1", "--without=search", &charts.flag()]);
+    let (hub, member) = (up.kubectl(), up.member("member-1"));
+    charts.publish("maps", "1.0.0", None);
+    let deliver = |name: &str, names: &[&str], revision: u8| {
+        let maps = chart(name, &charts.url, &json!({"chart": "maps"}));
+        apply(
+            &hub,
+            &[
+                values("", name, &json!({"names": names})),
+                maps,
+                subscription(name, &[name]),
+            ],
+        );
+        until(&hub, RELEASES, &[&format!("{name} deployed {revision} ")]);
+    };
+    deliver("old", &["moved", "dropped"], 1);
+    deliver("old", &[], 2);
+    deliver("new", &["moved"], 1);
+
+    let kubeconfig = up.folder.path().join("by-hand.kubeconfig");
+    std::fs::write(&kubeconfig, up.ours(&["kubeconfig", "member-1"])).unwrap();
+    let holder = r"-n web get configmap moved -o 'jsonpath={.metadata.annotations.meta\.helm\.sh/release-name} {.metadata.uid}'";
+    let before = member.run(holder);
+    charts.helm(Some(&kubeconfig), "rollback old 1 -n web");
+    assert!(member.run(holder).starts_with("old "));
+    deliver("old", &["added"], 4);
+    assert_eq!(member.run(holder), before);
+    assert!(member.try_run("-n web get configmap dropped").is_err());
+}

@@ -6,13 +6,13 @@ use fleet_api::annotations::ORIGIN;
 use helm_plan::command::Operation;
 use helm_plan::spec::Target;
 use helm_plan::stored::StoredRevision;
-use helm_plan::{markers, ownership, skipped};
+use helm_plan::{markers, ownership, skipped, status};
 use k8s_client::{Client, EventType};
 use machinery::meta;
 use serde_json::Value;
 
 use super::guard::{Run, ids, lists};
-use super::{Pass, PassError};
+use super::{Controller, Pass, PassError};
 use crate::admission::Verdict;
 
 /// What a run may delete.
@@ -115,6 +115,11 @@ impl Pass<'_> {
                 .await?;
             return Ok(Verdict::Skip);
         }
+        if let Some(other) = self.other_release_with(run, &id) {
+            self.patch(&member, live, &ownership::take_patch(live, &other, &self.origin))
+                .await?;
+            return Ok(Verdict::Skip);
+        }
         if run.deletions.permits.is_none() {
             let permits = self.ask_deployer(run).await?;
             // Helm would delete their operator first.
@@ -129,6 +134,20 @@ impl Pass<'_> {
             .map_or(Verdict::Skip, |_| Verdict::Allow))
     }
 
+    /// Returns another release whose current revision has an object that an upgrade drops. The object may still name
+    /// this one, because a `helm rollback` by hand takes back what has moved.
+    fn other_release_with(&self, run: &Run<'_>, id: &ObjectId) -> Option<Target> {
+        if run.deletions.cause != Cause::Upgrade || id.key.namespace().is_none() {
+            return None;
+        }
+        let Controller { releases, config, .. } = self.controller;
+        let releases = releases.list_namespace(&config.namespace).into_iter();
+        let having = releases.filter(|it| status::has_object(it, &id.kind.kind, &id.key));
+        having
+            .filter_map(|it| Target::claimed_by(&it))
+            .find(|it| it != run.target)
+    }
+
     async fn ask_deployer(&self, run: &Run<'_>) -> Result<Vec<Permit>, PassError> {
         let (deployer, deletions) = (&self.controller.config.deployer, &run.deletions);
         if deletions.cause == Cause::Uninstall
@@ -141,6 +160,7 @@ impl Pass<'_> {
         }
         let mut dropped = deletions.dropped.clone();
         dropped.retain(|it| !lists(&deletions.of_charts, it) && !lists(&deletions.of_manifests, it));
+        dropped.retain(|it| self.other_release_with(run, it).is_none());
         self.drop_objects(run.target, deletions.cause, &dropped, &run.existing)
             .await
     }

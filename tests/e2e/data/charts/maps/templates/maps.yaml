@@ -1,0 +1,7 @@
+{{- range append (default list .Values.names) .Release.Name }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ . }}
+{{- end }}
