@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use adoption::request::normalize;
 use application::source::selected_clusters;
 use distribution::cluster_path::ClusterPath;
 use distribution::variants::without_copies;
 use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::reasons::READY;
 use fleet_api::revisions;
-use fleet_api::roots::{FLUX_SYSTEM, Outline, Written};
+use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use fleet_api::roots::{Location, Outline, Written};
 use fleet_api::sources::{MODIFIED, SOURCES, SYNCED, Source};
 use fleet_client::{Hub, Lister as _};
 use machinery::conditions::condition;
@@ -85,6 +87,16 @@ impl Counts {
         let modified = applied.iter().filter(|it| is_modified(it.1)).map(|it| it.0);
         let mut subscriptions = read(hub, &SUBSCRIPTIONS, Vec::from_iter(modified)).await;
         subscriptions.retain(|name, _| sources.get(name).is_some_and(|it| is_modified(it)));
+        let unready = applied.iter().filter(|it| unready_reason(it.1).is_some());
+        let rollouts = read(hub, &ROLLOUTS, Vec::from_iter(unready.map(|it| it.0))).await;
+        let rolling = BTreeMap::from_iter(rollouts.values().filter_map(|it| {
+            let name = format!(
+                "{}/{}",
+                meta::namespace(it),
+                Rollout::view(it).spec().subscription()
+            );
+            Some((name, running_commits(it)?))
+        }));
         // Without permission to list the clusters, a path stays a template.
         let (mut clusters, mut tenancy) = (Vec::new(), None);
         if applied.iter().any(|it| path(it.1).contains("{{")) {
@@ -110,7 +122,11 @@ impl Counts {
             let application = Application {
                 source,
                 url: fetcher.map_or("", |it| Source::view(it).status().revision().url()),
-                commit: commit.unwrap_or_else(|| UNKNOWN.to_owned()),
+                is_current: has_its_revision(source) && !rolling.contains_key(name),
+                commit: rolling
+                    .get(name)
+                    .cloned()
+                    .unwrap_or_else(|| bare(commit.as_deref()).to_owned()),
                 outline: Outline::of(source),
                 directories: selected.iter().filter_map(directory).collect(),
             };
@@ -165,16 +181,49 @@ async fn read<'a>(
 
 /// A Source is ready only if all its clusters run the commit that it has applied to the hub.
 fn warn_of_other_commits(hub: &Hub, sources: &[(&str, &Value)]) {
-    let unready = sources.iter().filter_map(|(name, source)| {
-        let ready = condition(source, READY).filter(|it| it["status"] != "True")?;
-        Some(format!("{name} ({})", text(&ready["reason"])))
-    });
+    let unready = sources
+        .iter()
+        .filter_map(|(name, source)| Some(format!("{name} ({})", unready_reason(source)?)));
     let unready = Vec::from_iter(unready).join(", ");
     if !unready.is_empty() {
         hub.warn(&format!(
             "these Sources are not ready, so a cluster may run another path or commit: {unready}"
         ));
     }
+}
+
+fn unready_reason(source: &Value) -> Option<&str> {
+    Some(text(
+        &condition(source, READY).filter(|it| it["status"] != "True")?["reason"],
+    ))
+}
+
+/// Git does not know the form `BRANCH@COMMIT`.
+fn bare(commit: Option<&str>) -> &str {
+    commit.and_then(|it| it.rsplit('@').next()).unwrap_or(UNKNOWN)
+}
+
+/// Returns the commits that the clusters of an unfinished or failed Rollout run, the stable one first.
+fn running_commits(rollout: &Value) -> Option<String> {
+    let status = Rollout::view(rollout).status();
+    let versions = match status.phase().known()? {
+        RolloutPhase::Complete => return None,
+        RolloutPhase::RolledBack => [status.stable_version(), None],
+        RolloutPhase::RollingBack => [status.stable_version(), status.failed_version()],
+        RolloutPhase::Progressing | RolloutPhase::Paused | RolloutPhase::Failed => {
+            [status.stable_version(), status.target_version()]
+        }
+    };
+    let commit = |version| {
+        bare(
+            status
+                .revisions()
+                .iter()
+                .find(|it| it.version() == version)
+                .and_then(|it| it.commit()),
+        )
+    };
+    Some(Vec::from_iter(versions.into_iter().flatten().map(commit)).join(","))
 }
 
 fn is_modified(source: &Value) -> bool {
@@ -204,23 +253,6 @@ fn clean(path: &str) -> String {
         .unwrap_or_else(|| ".".to_owned())
 }
 
-/// Returns the host and path of a URL, by which its spellings are equal.
-fn host_and_path(url: &str) -> String {
-    let rest = match url.split_once("://") {
-        Some((_, rest)) => rest.to_owned(),
-        None if url.contains('@') => url.replacen(':', "/", 1),
-        None => url.to_owned(),
-    };
-    let (authority, path) = rest.split_once('/').unwrap_or((&rest, ""));
-    let host = authority.rsplit('@').next().and_then(|it| it.split(':').next());
-    format!(
-        "{}/{}",
-        host.unwrap_or_default(),
-        path.trim_matches('/').trim_end_matches(".git")
-    )
-    .to_lowercase()
-}
-
 /// A line of `status.revision.remotes`, whose URL never has a credential.
 #[derive(Clone, Copy)]
 struct Remote<'a> {
@@ -237,19 +269,12 @@ impl<'a> Remote<'a> {
         Some(Self { url, selector, id })
     }
 
-    /// Returns the commit as a Source names it, or a chart's version.
+    /// Returns the short commit or digest, or a chart's version.
     fn commit(self) -> String {
-        let id = String::from_iter(self.id.trim_start_matches("sha256:").chars().take(8));
-        match self
-            .selector
-            .trim_start_matches("refs/heads/")
-            .trim_start_matches("refs/tags/")
-        {
-            "" => id,
-            name => name
-                .split_once(':')
-                .map_or_else(|| format!("{name}@{id}"), |it| it.1.to_owned()),
-        }
+        let id = self.id.trim_start_matches("sha256:").chars().take(8);
+        self.selector
+            .split_once(':')
+            .map_or_else(|| id.collect(), |it| it.1.to_owned())
     }
 }
 
@@ -259,6 +284,8 @@ struct Application<'a> {
     /// The repository of the Source or of its root.
     url: &'a str,
     commit: String,
+    /// Whether its clusters have what the Source has applied last.
+    is_current: bool,
     outline: Outline,
     /// The Source's path, by cluster.
     directories: BTreeMap<String, String>,
@@ -287,7 +314,14 @@ impl Application<'_> {
         for written in &definitions {
             let (kind, spec) = (meta::kind(&written.object), &written.object["spec"]);
             if kind == "Kustomization" {
-                origin.locations.extend(self.of_kustomization(spec, &definitions));
+                origin
+                    .locations
+                    .extend(written.locations.iter().map(|it| self.of_kustomization(it)));
+                // It has not been built.
+                let unknown = [UNKNOWN.to_owned(), clean(text(&spec["path"])), UNKNOWN.to_owned()];
+                origin
+                    .locations
+                    .extend(written.locations.is_empty().then_some(unknown));
             } else if kind == "Application" {
                 let all = Some(&spec["source"])
                     .filter(|_| spec["sources"][0].is_null() && spec["source"].is_object());
@@ -318,7 +352,7 @@ impl Application<'_> {
     }
 
     fn at_remote(&self, remote: Remote<'_>, path: &str) -> [String; 3] {
-        let commit = has_its_revision(self.source).then(|| remote.commit());
+        let commit = self.is_current.then(|| remote.commit());
         [
             remote.url.to_owned(),
             clean(path),
@@ -353,45 +387,31 @@ impl Application<'_> {
         all.iter().filter(may_apply).collect()
     }
 
-    /// The hub does not record which remote a `sourceRef` stands for. Any other than the root's own is told apart from
-    /// remote bases and charts by the files of its releases, or else by the form of its ref.
-    fn of_kustomization(&self, spec: &Value, definitions: &[&Written]) -> Vec<[String; 3]> {
-        let (path, reference) = (text(&spec["path"]), &spec["sourceRef"]);
-        let namespace = reference["namespace"]
-            .as_str()
-            .unwrap_or(Source::view(self.source).spec().definition().namespace());
-        let is_oci = reference["kind"] == "OCIRepository";
-        let may_be_root = is_oci == self.url.starts_with("oci://");
-        if [namespace, text(&reference["name"])] == [FLUX_SYSTEM; 2] && (may_be_root || !is_oci) {
-            return vec![self.at(path)];
-        }
-        let mut remotes = Vec::from_iter(
-            self.remotes()
-                .filter(|it| !it.selector.contains(':') && it.url.starts_with("oci://") == is_oci),
-        );
-        let release = definitions
+    fn of_kustomization(&self, location: &Location) -> [String; 3] {
+        let Location {
+            repository,
+            reference,
+            path,
+        } = location;
+        let url = match (&**repository, &**reference) {
+            ("", "") => return self.at(path),
+            ("", _) => &normalize(self.url),
+            _ => repository,
+        };
+        let remotes = Vec::from_iter(self.remotes().filter(|it| normalize(it.url) == *url));
+        let exact = remotes
             .iter()
-            .find(|it| is_release(it) && it.position.contains(": line "));
-        let mut is_known = true;
-        if let Some(release) = release {
-            remotes.retain(|it| release.position.starts_with(&format!("{}//", it.url)));
-        } else if remotes.iter().any(|it| it.selector.starts_with("refs/")) {
-            remotes.retain(|it| it.selector.starts_with("refs/"));
-        } else {
-            is_known = !may_be_root;
+            .find(|it| it.selector == reference || it.id == reference);
+        match (exact, &remotes[..]) {
+            (Some(remote), _) | (None, [remote]) => self.at_remote(*remote, path),
+            (None, _) => [url.clone(), clean(path), UNKNOWN.to_owned()],
         }
-        let root = (remotes.is_empty() || !is_known).then(|| self.at(path));
-        remotes
-            .into_iter()
-            .map(|it| self.at_remote(it, path))
-            .chain(root)
-            .collect()
     }
 
     /// Takes a source of an Application. Its `repoURL` is only compared, because it may have a credential.
     fn of_argocd(&self, source: &Value) -> [String; 3] {
         let (url, revision) = (
-            host_and_path(text(&source["repoURL"])),
+            normalize(text(&source["repoURL"])),
             text(&source["targetRevision"]),
         );
         let chart = source["chart"].as_str();
@@ -406,7 +426,7 @@ impl Application<'_> {
         };
         let remotes = Vec::from_iter(
             self.remotes()
-                .filter(|it| host_and_path(it.url) == url && is_its_remote(it)),
+                .filter(|it| normalize(it.url) == url && is_its_remote(it)),
         );
         match remotes
             .iter()
@@ -414,7 +434,7 @@ impl Application<'_> {
             .or(remotes.first())
         {
             Some(remote) => self.at_remote(*remote, path),
-            None if url == host_and_path(self.url) => self.at(path),
+            None if url == normalize(self.url) => self.at(path),
             None => [String::new(), clean(path), String::new()],
         }
     }

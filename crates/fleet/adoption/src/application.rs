@@ -175,6 +175,8 @@ pub struct Part {
     pub definitions: Vec<(Object, String)>,
     pub warnings: Vec<String>,
     pub built: Option<Arc<Built>>,
+    /// Where a Kustomization's `path` is.
+    pub locations: Vec<fleet_api::roots::Location>,
     /// Of `objects`.
     pub fingerprint: Fingerprint,
 }

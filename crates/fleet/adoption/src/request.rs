@@ -1,9 +1,10 @@
 //! The builds that a translation asks for.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use fleet_api::chart_archive::Archives;
+use fleet_api::roots::Location;
 use serde::Serialize;
 
 use crate::{Fingerprint, Object};
@@ -78,6 +79,21 @@ pub struct Artifact {
 }
 
 impl Artifact {
+    /// Returns the directories in repositories that one of its own is made of.
+    pub(crate) fn locate(&self, path: &str) -> Vec<Location> {
+        let (repository, reference) = match &self.origin {
+            Origin::Root => Default::default(),
+            Origin::RootAt(reference) => (String::new(), reference.clone()),
+            Origin::Other(it) | Origin::Chart(it, _) => (normalize(&it.url), it.reference.clone()),
+            Origin::Copies(copies) => return locate_in(copies, Path::new(&clean(path))),
+        };
+        vec![Location {
+            repository,
+            reference,
+            path: clean(path),
+        }]
+    }
+
     /// Returns whether all its files are from the root's repository.
     pub(crate) fn is_of_root(&self) -> bool {
         match &self.origin {
@@ -127,8 +143,23 @@ pub struct Copied {
     pub keeps_name: bool,
 }
 
+fn locate_in(copies: &[Copied], path: &Path) -> Vec<Location> {
+    let mut locations = Vec::new();
+    for copy in copies.iter().rev() {
+        let mut to = PathBuf::from(&copy.to);
+        to.extend(Path::new(&copy.from).file_name().filter(|_| copy.keeps_name));
+        if let Ok(rest) = path.strip_prefix(&to) {
+            locations.extend(copy.artifact.locate(&format!("{}/{}", copy.from, rest.display())));
+            break;
+        } else if to.starts_with(path) {
+            locations.extend(copy.artifact.locate(&copy.from));
+        }
+    }
+    locations
+}
+
 /// Returns a URL without scheme, user, default port and `.git`.
-pub(crate) fn normalize(url: &str) -> String {
+pub fn normalize(url: &str) -> String {
     let rest = url
         .split_once("://")
         .map_or_else(|| url.replacen(':', "/", 1), |it| it.1.to_owned());
@@ -200,6 +231,46 @@ impl Built {
                 self.needs_capabilities,
             )),
             ..self
+        }
+    }
+}
+
+#[cfg(test)]
+mod location_tests {
+    use super::*;
+
+    #[test]
+    fn a_path_leads_back_through_copies() {
+        let copy = |origin, from: &str, to: &str, keeps_name| {
+            let artifact = Artifact {
+                origin,
+                ..Artifact::default()
+            };
+            Copied {
+                artifact,
+                from: from.into(),
+                to: to.into(),
+                keeps_name,
+            }
+        };
+        let copies = vec![
+            copy(Origin::Root, "apps", "", false),
+            copy(Origin::RootAt("v1".into()), "shared/base", "vendor/", true),
+        ];
+        let artifact = Artifact {
+            origin: Origin::Copies(copies),
+            ..Artifact::default()
+        };
+        for (path, expected) in [
+            ("./production", ":apps/production"),
+            ("vendor/base/web", "v1:shared/base/web"),
+            (".", "v1:shared/base :apps"),
+        ] {
+            let found = artifact
+                .locate(path)
+                .into_iter()
+                .map(|it| format!("{}:{}", it.reference, it.path));
+            assert_eq!(Vec::from_iter(found).join(" "), expected);
         }
     }
 }

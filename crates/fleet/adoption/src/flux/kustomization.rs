@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fleet_api::annotations::{IGNORE_FIELDS, RECREATE};
 use fleet_api::data::{has_flux_mark, ignore_content, is_skipped_by_flux};
+use fleet_api::roots::Location;
 
 use fleet_api::flux::{NAME_LABEL, NAMESPACE_LABEL};
 use fleet_api::secret::{self, SOPS_CIPHERTEXT};
@@ -88,16 +89,16 @@ pub(super) fn is_encrypted(object: &Value) -> bool {
             .any(|it| has_ciphertext(it.1))
 }
 
-/// Returns a build, and in its order the objects that Flux would apply.
+/// Returns a build, in its order the objects that Flux would apply, and where its path is.
 pub(super) fn build(
     definition: &Value,
     root_keys: RootKeys,
     flags: &FluxFlags,
     scope: &Scope<'_>,
-) -> Result<(Arc<Built>, Vec<Value>), Stop> {
+) -> Result<(Arc<Built>, Vec<Value>, Vec<Location>), Stop> {
     let (spec, path) = (&definition["spec"], text(&definition["spec"]["path"]));
     let artifact = repository::artifact(&spec["sourceRef"], definition, flags, scope).at("spec.sourceRef")?;
-    let may_use_root = root_keys.decrypt(&artifact);
+    let (may_use_root, locations) = (root_keys.decrypt(&artifact), artifact.locate(path));
     let decryption = match spec["decryption"]["secretRef"]["name"].as_str() {
         Some(name) => Some(Decryption::Secret(
             scope
@@ -165,7 +166,7 @@ pub(super) fn build(
     if !post_build.warnings.is_empty() {
         Arc::make_mut(&mut built).warnings.extend(post_build.warnings);
     }
-    Ok((built, objects))
+    Ok((built, objects, locations))
 }
 
 /// Leaves an object's labels and annotations to its cluster, except the marks that say how it is delivered and kept.

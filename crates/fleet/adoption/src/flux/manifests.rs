@@ -94,8 +94,15 @@ pub(super) fn translate(
     scope: &Scope<'_>,
     interner: &mut Interner,
 ) -> Result<Arc<Manifests>, Stop> {
-    let (built, objects) = kustomization::build(definition, root_keys, flags, scope)?;
-    let (mut part, mut holds, mut is_incomplete) = (Part::default(), Findings::default(), false);
+    let (built, objects, locations) = kustomization::build(definition, root_keys, flags, scope)?;
+    let (mut part, mut holds, mut is_incomplete) = (
+        Part {
+            locations,
+            ..Part::default()
+        },
+        Findings::default(),
+        false,
+    );
     for (index, mut object) in objects.into_iter().enumerate() {
         let position = built.positions.get(index).cloned().flatten();
         let position =

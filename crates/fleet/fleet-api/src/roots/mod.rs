@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::exclusion::{Exclusion, is_excluded};
-pub use self::outline::{Outline, Written, applications_of, definition_title};
+pub use self::outline::{Location, Outline, Written, applications_of, definition_title};
 use crate::entry::Digest;
 use crate::feed::Feed;
 use crate::sources::{Source, SourceFormat};

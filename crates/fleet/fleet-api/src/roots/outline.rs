@@ -27,6 +27,22 @@ pub struct Written {
     pub directory: String,
     /// How many further ones have it.
     pub others: usize,
+    /// Where the `path` of a Kustomization is, once it has been built.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub locations: Vec<Location>,
+}
+
+/// A directory in a repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Location {
+    /// Its host and path; empty for the root's.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub repository: String,
+    /// Empty for the root's commit, or for another repository's default branch.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reference: String,
+    pub path: String,
 }
 
 impl Outline {

@@ -24,17 +24,18 @@ fn masked(definition: &Value) -> Value {
 /// Annotates the planned Source of an application with these variants.
 pub(super) fn record(source: &mut Value, directories: &[(&str, Option<&Application>)]) {
     let defined = Vec::from_iter(directories.iter().filter_map(|it| Some((it.0, it.1?))));
-    let own = defined
-        .iter()
-        .map(|(directory, it)| (*directory, &it.definition, &it.position));
+    let own = defined.iter().map(|(directory, it)| {
+        let locations = it.content.parts.first().map_or(&[][..], |it| &it.locations);
+        (*directory, &it.definition, &it.position, locations)
+    });
     let releases = defined.iter().flat_map(|(directory, it)| {
         let all = it.content.parts.iter().flat_map(|it| &it.definitions);
         all.filter(|it| meta::kind(&it.0) == HELM_RELEASE)
-            .map(|it| (*directory, &it.0, &it.1))
+            .map(|it| (*directory, &it.0, &it.1, &[][..]))
     });
     let (mut distinct, mut counts) = (Vec::new(), BTreeMap::<_, usize>::new());
     for found in own.chain(releases) {
-        let count = counts.entry(found.1.fingerprint).or_default();
+        let count = counts.entry((found.1.fingerprint, found.3)).or_default();
         distinct.extend((*count == 0).then_some(found));
         *count += 1;
     }
@@ -46,17 +47,18 @@ pub(super) fn record(source: &mut Value, directories: &[(&str, Option<&Applicati
         MAX_BYTES.saturating_sub(used),
         BTreeMap::<_, usize>::new(),
     );
-    for (directory, definition, position) in distinct {
+    for (directory, definition, position, locations) in distinct {
         let is_release = meta::kind(definition) == HELM_RELEASE;
         let shown = variants
             .entry(is_release.then(|| adoption::Id::of(definition)))
             .or_default();
         *shown += 1;
-        let count = Some(counts[&definition.fingerprint]).filter(|it| *it < defined.len());
+        let count = Some(counts[&(definition.fingerprint, locations)]).filter(|it| *it < defined.len());
         let written = (*shown <= MAX_VARIANTS).then(|| Written {
             object: masked(definition),
             position: position.clone(),
             directory: count.map_or("", |_| directory).to_owned(),
+            locations: locations.to_vec(),
             others: count.map_or(0, |it| it - 1),
         });
         match written.and_then(|it| Some((room.checked_sub(json!(it).to_string().len())?, it))) {

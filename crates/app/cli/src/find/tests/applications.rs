@@ -70,6 +70,13 @@ async fn origin(shop: Value, cluster: Option<&'static str>) -> String {
     let respond = move |request: &str| match request.rsplit('/').next() {
         Some("sources") => json!({"items": [shop, source("root", &json!({"spec": {"format": "flux"}}))]}),
         Some("managedclusters") => json!({"items": (["x", "y"].map(|it| json!({"metadata": {"name": it}})))}),
+        Some("rollouts") => {
+            let revisions = json!([{"version": "a", "commit": "main@aaaaaaaa"}, {"version": "b", "commit": "main@11111111"}]);
+            let phase = &shop["status"]["conditions"][0]["reason"];
+            let status =
+                json!({"phase": phase, "stableVersion": "a", "targetVersion": "b", "revisions": revisions});
+            json!({"items": [{"metadata": {"namespace": "a", "name": "waves"}, "spec": {"subscription": "shop"}, "status": status}]})
+        }
         Some("subscriptions") => {
             let annotations = json!({CURRENT: "3", CURRENT_COMMIT: "main@00000000: Undone (Ann)"});
             json!({"items": [{"metadata": {"namespace": "a", "name": "shop", "annotations": annotations}}]})
@@ -85,15 +92,18 @@ async fn origin(shop: Value, cluster: Option<&'static str>) -> String {
 async fn a_source_gives_what_it_has_applied() {
     let templated = json!({"spec": {"path": "./env/{{ .cluster.name }}"}});
     let undone = json!({"status": {"conditions": [{"type": "Synced", "reason": "Modified"}]}});
+    let unready = |reason: &str| json!({"status": {"conditions": [{"type": "Ready", "status": "False", "reason": reason}]}});
     for (rest, cluster, expected) in [
-        (&json!({}), None, "https://h/own.git,.,main@11111111,"),
+        (&unready("RolledBack"), None, "https://h/own.git,.,aaaaaaaa,"),
         (
-            &templated,
+            &unready("Progressing"),
             None,
-            r#"https://h/own.git,"env/x,env/y",main@11111111,"#,
+            r#"https://h/own.git,.,"aaaaaaaa,11111111","#,
         ),
-        (&templated, Some("y"), "https://h/own.git,env/y,main@11111111,"),
-        (&undone, None, "https://h/own.git,.,main@00000000,"),
+        (&json!({}), None, "https://h/own.git,.,11111111,"),
+        (&templated, None, r#"https://h/own.git,"env/x,env/y",11111111,"#),
+        (&templated, Some("y"), "https://h/own.git,env/y,11111111,"),
+        (&undone, None, "https://h/own.git,.,00000000,"),
         (&json!({"status": {"revision": null}}), None, ",,,"),
         (&json!({"spec": {"format": "flux"}}), None, ",,,"),
     ] {
@@ -103,76 +113,53 @@ async fn a_source_gives_what_it_has_applied() {
 
 #[tokio::test]
 async fn a_kustomization_gives_its_own_repository_path_and_releases() {
-    let kustomization = |repository: &str, path: &str, directory: &str| {
-        let spec = json!({"path": path, "sourceRef": {"kind": "GitRepository", "name": repository}});
-        json!({"object": {"kind": "Kustomization", "spec": spec}, "position": "ks.yaml: line 1", "directory": directory})
+    let kustomization = |directory: &str, location: Value| {
+        let object = json!({"kind": "Kustomization", "spec": {"path": "./written"}});
+        json!({"object": object, "position": "ks.yaml: line 1", "directory": directory, "locations": [location]})
     };
-    let release =
-        |file: &str| json!({"object": {"kind": "HelmRelease"}, "position": format!("{file}: line 9")});
-    let [team, base, chart] = [
-        "https://h/team refs/heads/dev 4444444444",
-        "https://h/base v1 55",
-        "https://h/charts web:1.0.0 66",
-    ];
     let variants = json!([
-        kustomization("flux-system", "./x", "clusters/x"),
-        kustomization("flux-system", "./y", "clusters/y"),
-        release("web.yaml")
+        kustomization("clusters/x", json!({"path": "x"})),
+        kustomization("clusters/y", json!({"path": "y"})),
+        {"object": {"kind": "HelmRelease"}, "position": "web.yaml: line 9"},
     ]);
-    let other = kustomization("team", "./app", "");
-    for (definitions, remotes, cluster, expected) in [
+    let at = |repository: &str, reference: &str| {
+        json!([kustomization(
+            "",
+            json!({"repository": repository, "reference": reference, "path": "app"})
+        )])
+    };
+    let remotes = [
+        "https://h/team refs/heads/dev 4444444444",
+        "https://h/team v1 55",
+        "https://h/own v2 66",
+    ];
+    for (definitions, cluster, expected) in [
         (
             variants.clone(),
-            &[team][..],
             None,
-            r#"https://h/own.git,"x,y",main@33333333,web.yaml:9"#,
+            r#"https://h/own.git,"x,y",33333333,web.yaml:9"#,
         ),
+        (variants, Some("y"), "https://h/own.git,y,33333333,web.yaml:9"),
         (
-            variants,
-            &[],
-            Some("y"),
-            "https://h/own.git,y,main@33333333,web.yaml:9",
-        ),
-        (
-            json!([other]),
-            &[base, chart, team],
+            at("h/team", "refs/heads/dev"),
             None,
-            "https://h/team,app,dev@44444444,",
+            "https://h/team,app,44444444,",
         ),
-        (
-            json!([other]),
-            &[chart],
-            None,
-            "https://h/own.git,app,main@33333333,",
-        ),
-        (
-            json!([other, release("web.yaml")]),
-            &[team],
-            None,
-            "https://h/own.git,app,main@33333333,web.yaml:9",
-        ),
-        (
-            json!([other, release("https://h/base//web.yaml")]),
-            &[base, team],
-            None,
-            "https://h/base,app,v1@55,https://h/base//web.yaml:9",
-        ),
-        (
-            json!([other]),
-            &[base],
-            None,
-            r#""https://h/base,https://h/own.git",app,"main@33333333,v1@55","#,
-        ),
+        (at("h/team", "v1"), None, "https://h/team,app,55,"),
+        (at("", "v2"), None, "https://h/own,app,66,"),
+        (at("h/new", ""), None, "h/new,app,<unknown>,"),
     ] {
-        assert_eq!(origin(defined(definitions, remotes), cluster).await, expected);
+        assert_eq!(origin(defined(definitions, &remotes), cluster).await, expected);
     }
 }
 
 #[tokio::test]
 async fn a_held_commit_is_never_named() {
-    let spec = json!({"path": "app", "sourceRef": {"name": "flux-system"}});
-    for (held, expected) in [("main@99999999", "main@33333333"), ("main@33333333", "<unknown>")] {
-        let mut shop = defined(json!([{"object": {"kind": "Kustomization", "spec": spec}}]), &[]);
+    for (held, expected) in [("main@99999999", "33333333"), ("main@33333333", "<unknown>")] {
+        let mut shop = defined(
+            json!([{"object": {"kind": "Kustomization"}, "locations": [{"path": "app"}]}]),
+            &[],
+        );
         let synced = json!({"type": "Synced", "status": "False", "reason": "Held", "message": format!("{held}: a typo")});
         shop["status"]["conditions"] = json!([synced]);
         assert_eq!(
@@ -192,15 +179,15 @@ async fn an_argocd_application_gives_its_sources_without_credentials() {
     for (source, expected) in [
         (
             json!({"repoURL": "git@h:own", "path": "a"}),
-            "https://h/own.git,a,main@33333333",
+            "https://h/own.git,a,33333333",
         ),
         (
             json!({"repoURL": "https://h/own", "path": "a", "targetRevision": "v1"}),
-            "https://h/own,a,v1@77",
+            "https://h/own,a,77",
         ),
         (
             json!({"repoURL": "https://h/team.git", "path": "a", "targetRevision": "dev"}),
-            "https://h/team,a,dev@44",
+            "https://h/team,a,44",
         ),
         (
             json!({"repoURL": "https://h/charts", "chart": "web", "targetRevision": "1.0.0"}),
@@ -236,7 +223,7 @@ async fn sources_are_read_only_as_far_as_needed_and_allowed() {
         respond,
     )
     .await;
-    assert_eq!((&*text, requests.len()), ("main@11111111", 52));
+    assert_eq!((&*text, requests.len()), ("11111111", 52));
     for (flags, expected) in [("", 1), ("o=name", 1), ("o=wide limit=2", 2)] {
         assert_eq!(
             run(&format!("count-by=app {flags}"), respond).await.1.len(),
