@@ -10,6 +10,8 @@ rules:
 - {apiGroups: [clusterpedia.io], resources: [collectionresources], resourceNames: [any], verbs: [get]}
 # Search hides the members of a fleet from users without this rule. To choose members, add their cluster IDs as resourceNames.
 - {apiGroups: [proxies.clusternet.io], resources: [sockets/proxy], verbs: [get]}
+# Only for queries and counts with `app`.
+- {apiGroups: [apps.clusternet.io], resources: [subscriptions], verbs: [get]}
 # Only for --authorize-objects.
 - apiGroups: [search.tombolo.io]
   resources: [pods, nodes, deployments.apps, statefulsets.apps, daemonsets.apps, jobs.batch]

@@ -117,8 +117,12 @@ fn distinct_values(
         }
         Attribute::App => {
             let (cluster, uid) = text.split_once('/').unwrap_or_default();
-            let application = deliveries.and_then(|it| it.of_uid(cluster, uid).application);
-            return Ok(Vec::from_iter(application.as_deref().map(str::to_owned)));
+            let delivery = deliveries.map(|it| it.of_uid(cluster, uid)).unwrap_or_default();
+            return Ok(delivery
+                .applications
+                .iter()
+                .map(|it| String::from(&**it))
+                .collect());
         }
         Attribute::Image => text.lines().map(normalized_image).collect(),
         Attribute::Field(_) => {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{Attribute, Filter, Gvr, Pattern, Query, Test};
 
-/// Holds an object's application in a response to `withApplications`.
+/// Holds an object's applications, separated by commas, in a response to `withApplications`.
 pub const APPLICATION_ANNOTATION: &str = "search.tombolo.io/application";
 /// Stands for an application that the user may not read.
 pub const HIDDEN_APPLICATION: &str = "<hidden>";
@@ -19,8 +19,8 @@ pub const UNKNOWN_APPLICATION: &str = "<unknown>";
 /// Who has delivered an object, or its owner at any depth.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Delivery {
-    /// `NAMESPACE/NAME`, only `NAME`, [`HIDDEN_APPLICATION`] or [`UNKNOWN_APPLICATION`].
-    pub application: Option<Arc<str>>,
+    /// Several if they share it. Each is `NAMESPACE/NAME`, only `NAME`, [`HIDDEN_APPLICATION`] or [`UNKNOWN_APPLICATION`].
+    pub applications: Arc<[Arc<str>]>,
     /// It has been dropped, and waits for deletion.
     pub is_retained: bool,
     /// Nobody has delivered it, nothing owns it, and it is not a part of the cluster.
@@ -52,8 +52,8 @@ pub enum DeliveryTerm {
 impl DeliveryTerm {
     pub fn holds(&self, delivery: &Delivery) -> bool {
         match self {
-            Self::Application(patterns) => (delivery.application.as_deref())
-                .is_some_and(|application| patterns.iter().any(|it| it.matches_application(application))),
+            Self::Application(patterns) => (delivery.applications.iter())
+                .any(|application| patterns.iter().any(|it| it.matches_application(application))),
             Self::Retained => delivery.is_retained,
             Self::Unmanaged => delivery.is_unmanaged,
         }
@@ -123,6 +123,20 @@ impl Query {
         tests.filter_map(|test| {
             let Test::Delivery(test) = test else { return None };
             Some(&test.term)
+        })
+    }
+
+    /// The patterns of each `app:` term that every match satisfies.
+    pub fn required_applications(&self) -> impl Iterator<Item = &[Pattern]> {
+        self.required_tests().filter_map(|test| {
+            let Test::Delivery(DeliveryTest {
+                term: DeliveryTerm::Application(patterns),
+                ..
+            }) = test
+            else {
+                return None;
+            };
+            Some(&patterns[..])
         })
     }
 

@@ -89,7 +89,7 @@ pub fn roles() -> Vec<Value> {
         // These tell which application has delivered an object.
         rule(
             "apps.clusternet.io",
-            &["subscriptions", "bases", "helmreleases"],
+            &["subscriptions", "descriptions", "helmreleases"],
             &["list", "watch"],
         ),
         rule("", &["namespaces"], &["get"]),

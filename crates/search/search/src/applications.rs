@@ -25,12 +25,12 @@ pub struct MarkedObject {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Claim {
     Delivered {
-        /// The Subscription as `NAMESPACE/NAME`, or only its name if that is all that is known.
-        application: Arc<str>,
+        /// Each Subscription as `NAMESPACE/NAME`, or only its name if that is all that is known.
+        applications: Vec<Arc<str>>,
         /// The application has dropped the object, which waits for deletion.
         is_retained: bool,
     },
-    /// It is a part of the system that delivers.
+    /// The system that delivers, or an application, needs it.
     System,
     /// Somebody may have delivered it.
     Unknown,
@@ -54,4 +54,7 @@ pub trait Applications: Debug + Send + Sync {
 pub trait Inventory: Debug + Send + Sync {
     /// `is_past` says that the object has been deleted or has changed since.
     fn claim(&self, object: &MarkedObject, is_past: bool) -> Option<Claim>;
+
+    /// The applications that may have custom objects in the cluster.
+    fn with_custom_objects(&self) -> Vec<&str>;
 }

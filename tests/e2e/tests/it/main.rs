@@ -34,6 +34,7 @@ mod restored_etcd;
 mod rollouts;
 mod search;
 mod search_alerts;
+mod search_applications;
 mod secret_values;
 mod self_registered;
 mod serial;

@@ -60,11 +60,12 @@ pub(crate) fn status(object: &Value) -> Option<Status> {
 }
 
 /// Shows the application of a search result. One that is hidden, unknown or deleted has no namespace, and no page.
-pub(super) fn application(name: &str) -> Cell {
-    if name.contains('/') {
-        link(name, format!("/applications/{name}")).into()
-    } else {
-        name.into()
+pub(super) fn application(names: &str) -> Cell {
+    let to_page = |name: &str| link(name, format!("/applications/{name}"));
+    match Vec::from_iter(names.split(',').filter(|it| it.contains('/')).map(to_page)) {
+        links if links.is_empty() => names.into(),
+        _ if !names.contains(',') => to_page(names).into(),
+        links => Cell::Names(String::new(), links),
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct FindArgs {
     /// cluster:env=prod, ns:web, name:api-*, label:app=web, age:<1d, app:shop, app:NAMESPACE/shop, is:unmanaged,
     /// is:retained, any field such as spec.replicas:>3, or a part of a name.
     /// A leading - negates a term; OR and parentheses combine terms.
-    #[arg(required_unless_present = "period", value_name = "TERM")]
+    #[arg(required_unless_present_any = ["period", "count_by"], value_name = "TERM")]
     pub(crate) terms: Vec<String>,
     /// The same as the term ns:NAME.
     #[arg(short, long, value_name = "NAME")]

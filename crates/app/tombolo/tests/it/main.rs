@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod checks;
 mod commits;
 mod data;
 mod directories;

@@ -4,6 +4,7 @@
 
 mod config;
 mod counts;
+mod deliveries;
 mod harness;
 mod history;
 mod lists;
@@ -51,6 +52,7 @@ macro_rules! conformance {
 conformance!(
     counts::counts_agree_with_lists,
     counts::refuses_too_many_groups,
+    deliveries::sql_agrees_with_the_deliveries,
     history::records_changes_but_no_first_sync_or_removal,
     history::separates_content_from_status_and_heartbeats,
     history::filters_and_pages_history,

@@ -24,7 +24,7 @@ pub enum Attribute {
     Name,
     Image,
     Status,
-    /// The [application](crate::Delivery::application).
+    /// The [applications](crate::Delivery::applications).
     App,
     /// A field or a label. Without selectors of list elements there is one segment.
     Field(Vec<PathSegment>),
@@ -128,7 +128,10 @@ impl Attribute {
             Self::Cluster => vec![cluster.to_owned()],
             Self::Namespace => text(&object["metadata"]["namespace"]),
             Self::Kind => text(&object["kind"]),
-            Self::App => text(&object["metadata"]["annotations"][crate::APPLICATION_ANNOTATION]),
+            Self::App => {
+                let names = machinery::meta::annotation(object, crate::APPLICATION_ANNOTATION).into_iter();
+                names.flat_map(|it| it.split(',')).map(str::to_owned).collect()
+            }
             Self::Name => text(&object["metadata"]["name"]),
             Self::Image => images(object).into_iter().map(str::to_owned).collect(),
             Self::Status => Vec::from_iter(status(object).map(|it| crate::without_nul(&it).into_owned())),

@@ -7,7 +7,7 @@ use http::Response;
 use kube_http::metrics::Gauges;
 use kube_http::{Body, respond};
 use machinery::{ApiError, Reason};
-use query::{Attribute, MAX_SERIES, ResourceFilter};
+use query::{Attribute, HIDDEN_APPLICATION, MAX_SERIES, ResourceFilter};
 
 use super::SearchRequest;
 use super::coverage::{Coverage, sync_advice_for_kind};
@@ -37,6 +37,13 @@ pub(super) async fn get(
 ) -> Result<Response<Body>, ApiError> {
     let mut gauges = Gauges::default();
     let names = label_names(count_by, &request.query.count_by);
+    let column = request.query.count_by.iter().position(|it| *it == Attribute::App);
+    let has_hidden = column.is_some_and(|at| {
+        counts
+            .groups
+            .keys()
+            .any(|it| it[at].as_deref() == Some(HIDDEN_APPLICATION))
+    });
     add_counts(&mut gauges, &names, counts)?;
 
     let mut warnings = unknown_kind_warnings(request);
@@ -54,6 +61,10 @@ pub(super) async fn get(
         Err(error) if error.reason == Reason::BadRequest => warnings.push(error.message),
         result => result?,
     }
+    warnings.extend(request.query.warnings.iter().cloned());
+    warnings.extend(
+        has_hidden.then(|| "some applications are hidden: allow get on their Subscriptions".to_owned()),
+    );
     for message in &warnings {
         gauges.add(WARNING, &[("message", message)], 1);
     }

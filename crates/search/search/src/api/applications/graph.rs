@@ -92,7 +92,8 @@ impl Graph {
             if entry.deleted_at.take().is_some() || *entry.node != node {
                 (entry.node, self.resolved) = (node.into(), None);
             }
-        } else if !self.is_implied(&node) {
+        } else if !self.is_implied(&node) || self.resolved.as_ref().is_some_and(|it| it.of_uid(uid).is_some())
+        {
             self.insert(node, vec![version.to_owned()], None);
         }
     }
@@ -197,7 +198,7 @@ pub(super) struct OwnerKind {
 
 #[derive(Debug, Default)]
 pub(super) struct Resolved {
-    inventory: Option<Arc<dyn Inventory>>,
+    pub(super) inventory: Option<Arc<dyn Inventory>>,
     /// By UID. An owner that is not stored has no node.
     objects: BTreeMap<String, (Delivery, Option<Arc<Node>>)>,
     /// The UIDs of StatefulSets, by the namespace and stem of their claims.
@@ -213,7 +214,7 @@ pub(super) struct Resolved {
 
 fn unknown() -> Delivery {
     Delivery {
-        application: Some(UNKNOWN_APPLICATION.into()),
+        applications: [UNKNOWN_APPLICATION.into()].into(),
         ..Delivery::default()
     }
 }
@@ -267,7 +268,7 @@ impl Resolved {
             }
         }
         let delivery = self.delivery(node, claim);
-        self.applications.extend(delivery.application.clone());
+        self.applications.extend(delivery.applications.iter().cloned());
         self.objects
             .insert(node.object.uid.clone(), (delivery, Some(node.clone())));
     }
@@ -300,12 +301,12 @@ impl Resolved {
         match (claim, self.owner_uid(node)) {
             (
                 Some(Claim::Delivered {
-                    application,
+                    applications,
                     is_retained,
                 }),
                 _,
             ) => Delivery {
-                application: Some(application),
+                applications: applications.into(),
                 is_retained,
                 is_unmanaged: false,
             },
@@ -340,3 +341,6 @@ impl Resolved {
         self.objects.iter().map(|(uid, it)| (&**uid, &it.0))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,7 +12,9 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kube_http::authz::Attributes;
 use machinery::{ApiError, Reason, meta};
-use query::{APPLICATION_ANNOTATION, Deliveries, DeliveryTerm, HIDDEN_APPLICATION, UNKNOWN_APPLICATION};
+use query::{
+    APPLICATION_ANNOTATION, Deliveries, DeliveryTerm, Format, HIDDEN_APPLICATION, UNKNOWN_APPLICATION,
+};
 use serde_json::Value;
 
 pub(super) use self::index::Index;
@@ -60,16 +62,17 @@ impl SearchRequest {
                 .filter(|it| query.includes_cluster(&it.name)),
         );
         let (view, names) = self.view(&clusters, since).await?;
-        check_names(query.delivery_terms(), &names)?;
-        // What has an owner is never unmanaged, whatever that owner is.
-        if query.counts_by_application() || query.delivery_terms().any(DeliveryTerm::is_inherited) {
-            let gap = |it: &&Arc<Cluster>| {
-                Some((
-                    it.name.clone(),
-                    view::first_gap(it, &view.clusters[&it.name], query)?,
-                ))
-            };
-            coverage.add_gaps(clusters.iter().filter_map(gap).collect());
+        let gap = |it: &&Arc<Cluster>| {
+            Some((
+                it.name.clone(),
+                view::first_gap(it, &view.clusters[&it.name], query)?,
+            ))
+        };
+        coverage.add_gaps(clusters.iter().filter_map(gap).collect());
+        match check_names(query.delivery_terms(), &names) {
+            // A scrape reports it as a gauge.
+            Err(error) if query.format == Format::Prometheus => self.query.warnings.push(error.message),
+            result => result?,
         }
         let forgotten = view
             .clusters
@@ -204,8 +207,8 @@ fn check_names<'a>(
 
 /// Sets an object's [`APPLICATION_ANNOTATION`], or removes one that it has brought from its cluster.
 pub(super) fn annotate(deliveries: &dyn Deliveries, cluster: &str, object: &mut Value) {
-    match deliveries.of_object(cluster, object).application {
-        Some(application) => drop(meta::set_annotation(object, APPLICATION_ANNOTATION, &application)),
-        None => drop(meta::ensure_annotations(object).remove(APPLICATION_ANNOTATION)),
+    match &*deliveries.of_object(cluster, object).applications.join(",") {
+        "" => drop(meta::ensure_annotations(object).remove(APPLICATION_ANNOTATION)),
+        names => drop(meta::set_annotation(object, APPLICATION_ANNOTATION, names)),
     }
 }

@@ -1,9 +1,13 @@
 //! The deliveries of some clusters as one user sees them, and what each cluster lacks for them. Pure.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use query::{Deliveries, Delivery, DeliveryTerm, FieldPath, HIDDEN_APPLICATION, Pattern, Query};
+use machinery::builtin;
+use query::{
+    Deliveries, Delivery, DeliveryTerm, FieldPath, HIDDEN_APPLICATION, Pattern, Query, UNKNOWN_APPLICATION,
+};
 use serde_json::Value;
 
 use super::graph::{Node, OwnerKind, Resolved};
@@ -21,27 +25,32 @@ pub(super) struct View {
 }
 
 impl View {
-    fn redacted(&self, mut delivery: Delivery) -> Delivery {
-        if delivery
-            .application
-            .as_ref()
-            .is_some_and(|it| self.hidden.contains(it))
-        {
-            delivery.application = Some(HIDDEN_APPLICATION.into());
+    fn redacted<'a>(&self, delivery: &'a Delivery) -> Cow<'a, Delivery> {
+        let is_hidden = |it: &Arc<str>| self.hidden.contains(it);
+        if !delivery.applications.iter().any(is_hidden) {
+            return Cow::Borrowed(delivery);
         }
-        delivery
+        let readable = delivery.applications.iter().filter(|it| !is_hidden(it)).cloned();
+        let applications = readable.chain([HIDDEN_APPLICATION.into()]).collect();
+        Cow::Owned(Delivery {
+            applications,
+            ..*delivery
+        })
     }
 }
 
 impl Deliveries for View {
     fn of_uid(&self, cluster: &str, uid: &str) -> Delivery {
         let delivery = self.clusters.get(cluster).and_then(|it| it.of_uid(uid));
-        self.redacted(delivery.cloned().unwrap_or_default())
+        delivery
+            .map(|it| self.redacted(it).into_owned())
+            .unwrap_or_default()
     }
 
     fn of_object(&self, cluster: &str, object: &Value) -> Delivery {
         let of_node = |it: &Arc<Resolved>| it.of_node(&Node::new(object, self.applications.as_deref()));
-        self.redacted(self.clusters.get(cluster).map(of_node).unwrap_or_default())
+        self.redacted(&self.clusters.get(cluster).map(of_node).unwrap_or_default())
+            .into_owned()
     }
 
     fn clusters(&self) -> Vec<&str> {
@@ -50,17 +59,20 @@ impl Deliveries for View {
 
     fn uids(&self, cluster: &str, term: &DeliveryTerm) -> Vec<&str> {
         let all = self.clusters.get(cluster).into_iter().flat_map(|it| it.iter());
-        let matching = all.filter(|(_, delivery)| term.holds(&self.redacted((*delivery).clone())));
+        let matching = all.filter(|(_, delivery)| term.holds(&self.redacted(delivery)));
         matching.map(|(uid, _)| uid).collect()
     }
 }
 
 /// Describes the first reason why the application of an object that a query includes may be wrong.
 pub(super) fn first_gap(cluster: &Cluster, resolved: &Resolved, query: &Query) -> Option<String> {
-    if resolved.has_unknown_claim {
+    if resolved.has_unknown_claim && !cluster.is_member() {
         return Some(
-            "has objects that a hub has delivered, but is not known as a member: set spec.managedCluster of its PediaCluster".into(),
+            "has joined a hub, but its PediaCluster lacks spec.managedCluster: set that, or do not import a member a second time".into(),
         );
+    } else if !query.counts_by_application() && !query.delivery_terms().any(DeliveryTerm::is_inherited) {
+        // What has an owner is never unmanaged, whatever that owner is.
+        return None;
     }
     let namespaces = query.confined_namespaces();
     let is_included = |namespace: &String| {
@@ -74,10 +86,24 @@ pub(super) fn first_gap(cluster: &Cluster, resolved: &Resolved, query: &Query) -
                 .as_ref()
                 .is_none_or(|grants| grants.iter().any(allows))
     };
+    // An operator's objects lead to an application only through a custom object of it.
+    let with_custom_objects = resolved.inventory.as_ref().map(|it| it.with_custom_objects());
+    let asks_for_none = |patterns: &&[Pattern]| {
+        let mut names = with_custom_objects
+            .iter()
+            .flatten()
+            .chain(&[HIDDEN_APPLICATION, UNKNOWN_APPLICATION]);
+        !names.any(|name| patterns.iter().any(|it| it.matches_application(name)))
+    };
+    let ignores_operators = query.required_applications().any(|it| asks_for_none(&it));
+    let is_relevant = |owner: &OwnerKind| {
+        is_included(&owner.namespace)
+            && (!ignores_operators || builtin::resources().iter().any(|it| it.group == owner.group))
+    };
     let mut owners = resolved
         .owner_kinds
         .iter()
-        .filter(|(owner, _)| is_included(&owner.namespace));
+        .filter(|(owner, _)| is_relevant(owner));
     let gap = owners.find_map(|(owner, is_missing)| owner_gap(cluster, owner, *is_missing));
     let mut workloads = cluster
         .resources
