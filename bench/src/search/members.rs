@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use fleet_api::annotations::{APPLIED_HASH, LAST_APPLIED, ORIGIN, OWNED_BY_DESCRIPTION};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use http::{Request, Response, StatusCode};
@@ -22,12 +23,18 @@ use tokio::sync::broadcast;
 const POD_BYTES: usize = 2_048;
 /// The annotation of a changed pod with the microseconds since [`Members::start`].
 pub(crate) const SENT: &str = "bench/sent";
+/// The Deployments of a cluster with workloads. The last one has the pods with the log4j image.
+pub(super) const APPLICATIONS: usize = 101;
+/// The ReplicaSets of each Deployment. One has the pods.
+pub(super) const REVISIONS: usize = 3;
 
 pub(crate) struct Members {
     url: String,
     ca: String,
     /// Pods in each cluster.
-    pods: usize,
+    pub(super) pods: usize,
+    /// Whether they serve the pods' ReplicaSets and Deployments.
+    has_workloads: bool,
     pub(crate) began: Instant,
     /// Watch events of cluster 0.
     changes: broadcast::Sender<Bytes>,
@@ -36,12 +43,21 @@ pub(crate) struct Members {
 
 impl Members {
     pub(crate) async fn start(pods: usize) -> anyhow::Result<Arc<Self>> {
+        Self::serve(pods, false).await
+    }
+
+    pub(super) async fn start_with_workloads(pods: usize) -> anyhow::Result<Arc<Self>> {
+        Self::serve(pods, true).await
+    }
+
+    async fn serve(pods: usize, has_workloads: bool) -> anyhow::Result<Arc<Self>> {
         let pki = Pki::ephemeral(&[], &clock::Env::system())?;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let members = Arc::new(Self {
             url: format!("https://{}", listener.local_addr()?),
             ca: pki.trusted_pem.clone(),
             pods,
+            has_workloads,
             began: Instant::now(),
             changes: broadcast::channel(4_096).0,
             stop: CancellationToken::new(),
@@ -69,6 +85,15 @@ impl Members {
         })
     }
 
+    /// The Secret that the agent of one of them would publish on the hub.
+    pub(super) fn credential(&self, number: usize) -> Value {
+        let url = format!("{}/{number}", self.url);
+        json!({
+            "metadata": {"name": "child-cluster-deployer"},
+            "stringData": {"apiserver-advertise-url": url, "ca.crt": self.ca, "token": "any"},
+        })
+    }
+
     /// Changes `count` pods of cluster 0, at `rate` a second.
     pub(crate) async fn change(&self, count: usize, rate: usize) {
         let (mut tick, step) = (tokio::time::interval(Duration::from_millis(10)), rate / 100);
@@ -78,7 +103,7 @@ impl Members {
             let event = |serial| {
                 format!(
                     "{{\"type\":\"MODIFIED\",\"object\":{}}}\n",
-                    pod(0, serial % self.pods, self.pods + 1 + serial, sent)
+                    self.pod(0, serial % self.pods, self.pods + 1 + serial, sent)
                 )
             };
             // Without a watch the changes never arrive, which the caller reports.
@@ -90,7 +115,7 @@ impl Members {
 
     /// Gives one pod of cluster 0 a resourceVersion above those of the first list.
     pub(crate) fn change_one(&self, index: usize) {
-        let pod = pod(0, index, self.pods + 1 + index, 0);
+        let pod = self.pod(0, index, self.pods + 1 + index, 0);
         // Without a watch the change never arrives, which the caller reports.
         self.changes
             .send(format!("{{\"type\":\"MODIFIED\",\"object\":{pod}}}\n").into())
@@ -113,7 +138,7 @@ impl Members {
         };
         let metadata = json!({"resourceVersion": self.pods.to_string(), "continue": token});
         let items: Vec<String> = (first..end)
-            .map(|index| pod(cluster, index, index + 1, 0))
+            .map(|index| self.pod(cluster, index, index + 1, 0))
             .collect();
         let list = format!(
             r#"{{"kind":"PodList","apiVersion":"v1","metadata":{metadata},"items":[{}]}}"#,
@@ -121,16 +146,95 @@ impl Members {
         );
         respond::bytes(StatusCode::OK, "application/json", list.into())
     }
+
+    fn pod(&self, cluster: usize, index: usize, version: usize, sent: u128) -> String {
+        let owner = if self.has_workloads {
+            application_of(index)
+        } else {
+            index % 100
+        };
+        pod(cluster, index, owner, version, sent)
+    }
+}
+
+/// The number of the application that has a pod.
+pub(super) fn application_of(index: usize) -> usize {
+    if index % 1_000 == 7 { 100 } else { index % 100 }
+}
+
+/// It is also the name of its Deployment and its image.
+pub(super) fn application_name(number: usize) -> String {
+    if number == 100 {
+        "log4j-app".to_owned()
+    } else {
+        format!("app-{number}")
+    }
+}
+
+/// A Deployment as the deployer applies it, and its ReplicaSets, which copy most of its annotations.
+fn workloads(cluster: usize, number: usize) -> impl Iterator<Item = Value> {
+    let (name, namespace) = (
+        application_name(number),
+        if number == 100 { 7 } else { number % 20 },
+    );
+    let labels = json!({"app": name});
+    let container = json!({"name": "main", "image": format!("registry.example/{name}:1.0")});
+    let mut deployment = json!({
+        "apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": name, "namespace": format!("ns-{namespace}"), "labels": labels},
+        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}}},
+    });
+    deployment["metadata"]["annotations"] = json!({
+        OWNED_BY_DESCRIPTION: format!("clusternet-c{cluster}.{name}-x44s8-generic"), LAST_APPLIED: deployment.to_string(),
+        APPLIED_HASH: format!("{number:032x}"), ORIGIN: "created",
+    });
+    let uid = format!("{cluster:08x}-2222-4000-8000-{number:012x}");
+    (0..=REVISIONS).map(move |revision| {
+        let mut object = deployment.clone();
+        object["metadata"]["uid"] = json!(uid);
+        object["metadata"]["resourceVersion"] = json!("1");
+        if revision > 0 {
+            object["kind"] = json!("ReplicaSet");
+            let metadata = &mut object["metadata"];
+            metadata["uid"] = json!(format!("{cluster:08x}-111{revision}-4000-8000-{number:012x}"));
+            metadata["name"] = json!(if revision == 1 { name.clone() } else { format!("{name}-{revision}") });
+            metadata["ownerReferences"] =
+                json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": name, "uid": uid, "controller": true}]);
+        }
+        object
+    })
+}
+
+/// The group `apps` of a cluster with workloads, and the list of groups with it.
+fn apps(cluster: usize, path: &str) -> Option<Value> {
+    const KINDS: [(&str, &str); 2] = [("deployments", "Deployment"), ("replicasets", "ReplicaSet")];
+    if path == "apis" {
+        let (mut groups, version) = (
+            discovery(path)?,
+            json!({"groupVersion": "apps/v1", "version": "v1"}),
+        );
+        let apps = json!({"name": "apps", "versions": [version], "preferredVersion": version});
+        groups["groups"].as_array_mut()?.push(apps);
+        return Some(groups);
+    }
+    let rest = path.strip_prefix("apis/apps/v1")?;
+    let Some((_, kind)) = KINDS.into_iter().find(|it| rest.ends_with(it.0)) else {
+        let resources = KINDS.map(|(name, kind)| json!({"name": name, "kind": kind, "namespaced": true, "verbs": ["get", "list", "watch"]}));
+        return Some(
+            json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "apps/v1", "resources": resources}),
+        );
+    };
+    let objects = (0..APPLICATIONS).flat_map(|number| workloads(cluster, number));
+    let items = Vec::from_iter(objects.filter(|it| it["kind"] == kind));
+    Some(
+        json!({"kind": format!("{kind}List"), "apiVersion": "apps/v1", "metadata": {"resourceVersion": "1"}, "items": items}),
+    )
 }
 
 /// One in 100 pods has a given `app` label, one in 1,000 a log4j image, and another one in 1,000 crashes.
-fn pod(cluster: usize, index: usize, version: usize, sent: u128) -> String {
+fn pod(cluster: usize, index: usize, owner: usize, version: usize, sent: u128) -> String {
     let (namespace, app) = (index % 20, index % 100);
-    let image = if index % 1_000 == 7 {
-        "log4j-app".to_owned()
-    } else {
-        format!("app-{app}")
-    };
+    let (image, owner_name) = (application_name(application_of(index)), application_name(owner));
     let crash = if index % 1_000 == 13 {
         r#","containerStatuses":[{"name":"main","state":{"waiting":{"reason":"CrashLoopBackOff"}}}]"#
     } else {
@@ -140,8 +244,8 @@ fn pod(cluster: usize, index: usize, version: usize, sent: u128) -> String {
         r#"{{"kind":"Pod","apiVersion":"v1","metadata":{{"name":"pod-{index}","namespace":"ns-{namespace}",
         "uid":"{cluster:08x}-0000-4000-8000-{index:012x}","resourceVersion":"{version}","creationTimestamp":"2026-01-01T00:00:00Z",
         "labels":{{"app":"app-{app}","tier":"web","pod-template-hash":"{app:010x}"}},"annotations":{{"{SENT}":"{sent}"}},
-        "ownerReferences":[{{"apiVersion":"apps/v1","kind":"ReplicaSet","name":"app-{app}","controller":true,
-        "uid":"{cluster:08x}-1111-4000-8000-{app:012x}"}}]}},"status":{{"phase":"Running","podIP":"10.0.0.1"{crash}}},
+        "ownerReferences":[{{"apiVersion":"apps/v1","kind":"ReplicaSet","name":"{owner_name}","controller":true,
+        "uid":"{cluster:08x}-1111-4000-8000-{owner:012x}"}}]}},"status":{{"phase":"Running","podIP":"10.0.0.1"{crash}}},
         "spec":{{"nodeName":"node-{namespace}","containers":[{{"name":"main","image":"registry.example/{image}:1.0","env":["#
     )
     .replace("\n        ", "");
@@ -214,7 +318,9 @@ impl kube_http::listen::Handle for Members {
             respond::bytes(StatusCode::OK, "text/plain", "ok".into())
         } else {
             let missing = || respond::error(&kube_http::error::no_such_path(), Encoding::Json);
-            discovery(path).map_or_else(missing, |document| respond::json(StatusCode::OK, &document))
+            let apps = self.has_workloads.then(|| apps(cluster, path)).flatten();
+            apps.or_else(|| discovery(path))
+                .map_or_else(missing, |document| respond::json(StatusCode::OK, &document))
         };
         Box::pin(async { response })
     }

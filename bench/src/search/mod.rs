@@ -1,5 +1,6 @@
 //! Search: beside Clusterpedia on PostgreSQL, and alone on SQLite with up to a million objects.
 
+mod applications;
 pub(crate) mod members;
 
 use std::fmt::Write as _;
@@ -21,14 +22,17 @@ const API: &str = "/apis/clusterpedia.io/v1beta1";
 const PODS: &str = "resources/api/v1/pods";
 const GET: &str = "resources/clusters/c3/api/v1/namespaces/ns-17/pods/pod-777";
 const PORT: u16 = 17_300;
-const POSTGRES_PORT: &str = "17302";
+const DATABASE_PORT: &str = "17302";
 const SYNC_LIMIT: Duration = Duration::from_mins(15);
 
 /// Runs the parts `postgres` and `sqlite`, or both; a run of both with Clusterpedia writes its section of the performance page.
 #[expect(clippy::print_stdout, reason = "the figures are the output")]
 pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
+    if let ["applications", parts @ ..] = parts {
+        return applications::run(parts, scratch).await;
+    }
     if let Some(unknown) = parts.iter().find(|part| !["postgres", "sqlite"].contains(part)) {
-        bail!("unknown part {unknown:?}: postgres or sqlite");
+        bail!("unknown part {unknown:?}: postgres, sqlite or applications");
     }
     let peer = std::env::var_os("TOMBOLO_CLUSTERPEDIA_BIN").map(PathBuf::from);
     let mut text = String::new();
@@ -103,26 +107,58 @@ fn growth(small: [f64; 12], large: [f64; 12]) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// A PostgreSQL server that ends with its handle.
-struct Postgres(tempfile::TempDir);
+/// A database server that ends with its handle.
+struct Database {
+    /// The name of its script, and its type in a storage configuration.
+    kind: &'static str,
+    dsn: String,
+    folder: tempfile::TempDir,
+}
 
-impl Postgres {
-    fn script(&self, verb: &str) -> anyhow::Result<()> {
-        let mut script = Command::new(root().join("tests/realkube/postgres.sh"));
+impl Database {
+    fn postgres() -> anyhow::Result<Self> {
+        let login = "user=postgres password=postgres dbname=postgres sslmode=disable";
+        Self::start("postgres", format!("host=127.0.0.1 port={DATABASE_PORT} {login}"))
+    }
+
+    fn mysql() -> anyhow::Result<Self> {
+        let dsn = format!("tombolo:tombolo@tcp(127.0.0.1:{DATABASE_PORT})/search");
+        let database = Self::start("mysql", dsn)?;
+        database.script("sql", &["CREATE DATABASE search"])?;
+        Ok(database)
+    }
+
+    fn start(kind: &'static str, dsn: String) -> anyhow::Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let database = Self { kind, dsn, folder };
+        database.script("up", &[])?;
+        Ok(database)
+    }
+
+    fn script(&self, verb: &str, arguments: &[&str]) -> anyhow::Result<()> {
+        let mut script = Command::new(root().join(format!("tests/realkube/{}.sh", self.kind)));
         let status = script
-            .args([verb, POSTGRES_PORT])
-            .arg(self.0.path())
+            .args([verb, DATABASE_PORT])
+            .arg(self.folder.path())
+            .args(arguments)
             .stdout(Stdio::null())
             .status()?;
-        ensure!(status.success(), "postgres.sh {verb} failed");
+        ensure!(status.success(), "{}.sh {verb} failed", self.kind);
         Ok(())
+    }
+
+    /// Returns the file for `--storage-config`.
+    fn write_config(&self, scratch: &Path) -> anyhow::Result<PathBuf> {
+        let file = scratch.join("storage.yaml");
+        std::fs::write(&file, json!({"type": self.kind, "dsn": self.dsn}).to_string())?;
+        Ok(file)
     }
 }
 
-impl Drop for Postgres {
+impl Drop for Database {
     fn drop(&mut self) {
         // A server that is left makes the next start fail, and says why.
-        self.script("down").ok();
+        self.script("crash", &[]).ok();
     }
 }
 
@@ -131,9 +167,8 @@ async fn on_postgres(peer: Option<&Path>, realkube: &Path, scratch: &Path) -> an
     std::fs::create_dir_all(scratch)?;
     let (server, postgres) = (
         Server::start(Kind::Kubernetes, realkube, scratch).await?,
-        Postgres(tempfile::tempdir()?),
+        Database::postgres()?,
     );
-    postgres.script("up")?;
     let host = client(&server.kubeconfig, None).await?;
     for crd in search_api::crds() {
         host.create(&CUSTOM_RESOURCE_DEFINITIONS, None, &crd).await?;
@@ -144,11 +179,7 @@ async fn on_postgres(peer: Option<&Path>, realkube: &Path, scratch: &Path) -> an
         &json!({"metadata": {"name": search_api::NAMESPACE}}),
     )
     .await?;
-    let storage = scratch.join("storage.yaml");
-    let dsn = format!(
-        "host=127.0.0.1 port={POSTGRES_PORT} user=postgres password=postgres dbname=postgres sslmode=disable"
-    );
-    std::fs::write(&storage, json!({"type": "postgres", "dsn": dsn}).to_string())?;
+    let storage = postgres.write_config(scratch)?;
     let start = |program: PathBuf, flags: &[&str]| {
         let mut command = Command::new(program);
         command
@@ -203,18 +234,21 @@ async fn on_postgres(peer: Option<&Path>, realkube: &Path, scratch: &Path) -> an
     ])
 }
 
-/// Measures `tombolo up` with 100 clusters of so many pods.
-async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 12]> {
+/// Starts `tombolo up` with the folder `data` in `scratch`.
+async fn up(program: &Path, flags: &[&str], scratch: &Path) -> anyhow::Result<(Process, Client)> {
     std::fs::create_dir_all(scratch)?;
-    let (mut command, kubeconfig) = (Command::new(servers::tombolo()?), scratch.join("data/kubeconfig"));
+    let (mut command, kubeconfig) = (Command::new(program), scratch.join("data/kubeconfig"));
+    // That of an earlier start has another port.
+    std::fs::remove_file(&kubeconfig).ok();
     command
         .args(["up", "--listen", "127.0.0.1:0", "--data-dir"])
         .arg(scratch.join("data"));
-    let process = Process::start(&mut command, scratch)?;
+    let process = Process::start(command.args(flags), scratch)?;
     until("up", async || Ok(kubeconfig.exists())).await?;
-    let (host, members) = (client(&kubeconfig, None).await?, Members::start(pods).await?);
-    let _stop = members.stop.clone().drop_guard();
-    let began = import(&host, &members, 100).await?;
+    Ok((process, client(&kubeconfig, None).await?))
+}
+
+async fn wait_until_synced(host: &Client) -> anyhow::Result<()> {
     until("the first sync", async || {
         let clusters = host
             .list_all(&PEDIA_CLUSTERS, None, &k8s_client::ListOptions::default())
@@ -226,7 +260,16 @@ async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 12]> {
                 .any(|it| it["reason"] == "Synced")
         }))
     })
-    .await?;
+    .await
+}
+
+/// Measures `tombolo up` with 100 clusters of so many pods.
+async fn on_sqlite(pods: usize, scratch: &Path) -> anyhow::Result<[f64; 12]> {
+    let (process, host) = up(&servers::tombolo()?, &[], scratch).await?;
+    let members = Members::start(pods).await?;
+    let _stop = members.stop.clone().drop_guard();
+    let began = import(&host, &members, 100).await?;
+    wait_until_synced(&host).await?;
     let seconds = began.elapsed().as_secs_f64();
     ensure!(
         count(&host).await == Some(100 * pods as u64),
