@@ -323,8 +323,8 @@ impl Application<'_> {
                     .locations
                     .extend(written.locations.is_empty().then_some(unknown));
             } else if kind == "Application" {
-                let all = Some(&spec["source"])
-                    .filter(|_| spec["sources"][0].is_null() && spec["source"].is_object());
+                let all =
+                    (spec["sources"][0].is_null() && spec["source"].is_object()).then_some(&spec["source"]);
                 origin.locations.extend(
                     all.into_iter()
                         .chain(items(&spec["sources"]))

@@ -164,7 +164,7 @@ pub(super) struct Member {
     /// By [`Holder::name`]. Applications may share a release, and do so during a move.
     named: BTreeMap<String, Vec<Arc<Holder>>>,
     /// The holders that list an object, by its kind and name, with its namespace.
-    listing: BTreeMap<(String, String), Vec<(String, Arc<Holder>)>>,
+    listing: BTreeMap<[String; 2], Vec<(String, Arc<Holder>)>>,
     /// The applications of retained objects by UID, and of retained releases by `NAMESPACE/NAME`.
     retained: BTreeMap<String, Arc<str>>,
     /// The namespaces that hold something of an application.
@@ -188,7 +188,7 @@ impl Member {
                 .extend(name.split_once('/').map(|it| it.0.to_owned()));
             let mut may_have_custom_objects = holder.objects.is_empty() && !holder.is_exhaustive;
             for [kind, name, namespace] in &holder.objects {
-                let listing = member.listing.entry((kind.clone(), name.clone())).or_default();
+                let listing = member.listing.entry([kind.clone(), name.clone()]).or_default();
                 listing.push((namespace.clone(), holder.clone()));
                 member.namespaces.insert(namespace.clone());
                 if !built_in.contains(&**kind) {
@@ -219,7 +219,7 @@ impl Member {
     fn listing(&self, object: &MarkedObject) -> impl Iterator<Item = &Holder> {
         let entries = self
             .listing
-            .get(&(object.kind.clone(), object.name.clone()))
+            .get(&[object.kind.clone(), object.name.clone()])
             .into_iter()
             .flatten();
         let listing = entries.filter(|it| object.namespace.is_empty() || it.0 == object.namespace);

@@ -89,13 +89,15 @@ pub(super) fn is_encrypted(object: &Value) -> bool {
             .any(|it| has_ciphertext(it.1))
 }
 
-/// Returns a build, in its order the objects that Flux would apply, and where its path is.
+/// A build, in its order the objects that Flux would apply, and where its path is.
+type Build = (Arc<Built>, Vec<Value>, Vec<Location>);
+
 pub(super) fn build(
     definition: &Value,
     root_keys: RootKeys,
     flags: &FluxFlags,
     scope: &Scope<'_>,
-) -> Result<(Arc<Built>, Vec<Value>, Vec<Location>), Stop> {
+) -> Result<Build, Stop> {
     let (spec, path) = (&definition["spec"], text(&definition["spec"]["path"]));
     let artifact = repository::artifact(&spec["sourceRef"], definition, flags, scope).at("spec.sourceRef")?;
     let (may_use_root, locations) = (root_keys.decrypt(&artifact), artifact.locate(path));
