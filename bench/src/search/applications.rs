@@ -5,18 +5,20 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
-use fleet_api::apps::{BASES, SUBSCRIPTIONS};
+use fleet_api::apps::{DESCRIPTIONS, SUBSCRIPTIONS};
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::kubernetes::{NAMESPACES, SECRETS};
 use fleet_api::labels;
 use futures::future::try_join_all;
-use k8s_client::Client;
+use k8s_client::{Client, Patch};
 use machinery::ApiResource;
 use machinery::json::{items, text};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
-use super::members::{APPLICATIONS, Members, REVISIONS, application_name, application_of};
+use super::members::{
+    APPLICATIONS, Members, REVISIONS, application_name, application_namespace, application_of,
+};
 use super::{Database, fetch, median_ms, until, up, wait_until_synced};
 use crate::figures::{Figures, quantile};
 use crate::servers::{self, Process};
@@ -26,14 +28,13 @@ const PODS: usize = 1_000_000;
 const FIND: &str = "collectionresources/any?groups=*&limit=500";
 const BY_IMAGE: &str = "q=kind:pod+image:*log4j*";
 const BY_APPLICATION: &str = "q=kind:pod+app:log4j-app";
-/// The controllers would collect Bases that no scheduler has asked for, and import the members a second time.
+/// The controllers would collect Descriptions without a Base, and import the members a second time.
 const FLAGS: [&str; 2] = ["--without=scheduler,controllers,console", "--no-member-import"];
 const SYNC_ROUNDS: usize = 2;
 
 /// Runs `DATABASE[=PODS]…` or `upgrade[=PODS]`. Without any, it measures all databases and writes its section of the page.
 pub(super) async fn run(parts: &[&str], scratch: &Path) -> anyhow::Result<()> {
-    // MariaDB runs with its default buffer pool of 128 MiB.
-    let all = ["sqlite", "postgres", "mysql=200000"];
+    let all = ["sqlite", "postgres", "mysql"];
     let mut columns = Vec::new();
     for part in if parts.is_empty() { &all } else { parts } {
         let (name, pods) = match part.split_once('=') {
@@ -71,8 +72,10 @@ async fn create(
 /// Creates what the hub has for its members and for the applications in each.
 async fn register(hub: &Client, members: &Members) -> anyhow::Result<()> {
     let names = Vec::from_iter((0..APPLICATIONS).map(application_name));
-    let feeds =
-        |name| json!([{"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "default", "name": name}]);
+    let feeds = |name: &String| {
+        let namespace = names.iter().position(|it| it == name).map(application_namespace);
+        json!([{"apiVersion": "apps/v1", "kind": "Deployment", "namespace": namespace, "name": name}])
+    };
     for name in &names {
         let spec = json!({"feeds": feeds(name), "subscribers": [{"clusterAffinity": {}}]});
         let subscription = json!({"metadata": {"name": name}, "spec": spec});
@@ -86,22 +89,29 @@ async fn register(hub: &Client, members: &Members) -> anyhow::Result<()> {
         let metadata = json!({"name": namespace, "labels": {labels::CLUSTER_ID: id}});
         create(hub, &NAMESPACES, None, json!({"metadata": metadata})).await?;
         let cluster = json!({"metadata": {"name": format!("c{number}")}, "spec": {"clusterId": id, "syncMode": "Pull"}});
-        let base = |name| {
+        create(hub, &MANAGED_CLUSTERS, Some(&namespace), cluster).await?;
+        create(hub, &SECRETS, Some(&namespace), members.credential(number)).await?;
+        let describe = async |name: &String| {
             let labels = json!({labels::SUBSCRIPTION_NAME: name, labels::SUBSCRIPTION_NAMESPACE: "default"});
-            let metadata = json!({"name": format!("{name}-x44s8"), "labels": labels});
-            (
-                BASES,
-                json!({"metadata": metadata, "spec": {"feeds": feeds(name)}}),
+            let full_name = format!("{name}-x44s8-generic");
+            let description =
+                json!({"metadata": {"name": full_name, "labels": labels}, "spec": {"deployer": "Generic"}});
+            create(hub, &DESCRIPTIONS, Some(&namespace), description).await?;
+            let mut entries = feeds(name);
+            entries[0]["observedStatus"] = json!({});
+            let status = json!({"status": {"manifestStatuses": entries}});
+            hub.patch(
+                &DESCRIPTIONS,
+                Some(&namespace),
+                &full_name,
+                Some("status"),
+                Patch::Merge,
+                &status,
             )
+            .await?;
+            anyhow::Ok(())
         };
-        let mut objects = vec![(MANAGED_CLUSTERS, cluster), (SECRETS, members.credential(number))];
-        objects.extend(names.iter().map(base));
-        try_join_all(
-            objects
-                .iter()
-                .map(|(resource, object)| create(hub, resource, Some(&namespace), object.clone())),
-        )
-        .await?;
+        try_join_all(names.iter().map(describe)).await?;
     }
     Ok(())
 }

@@ -171,17 +171,18 @@ pub(super) fn application_name(number: usize) -> String {
     }
 }
 
+pub(super) fn application_namespace(number: usize) -> String {
+    format!("ns-{}", if number == 100 { 7 } else { number % 20 })
+}
+
 /// A Deployment as the deployer applies it, and its ReplicaSets, which copy most of its annotations.
 fn workloads(cluster: usize, number: usize) -> impl Iterator<Item = Value> {
-    let (name, namespace) = (
-        application_name(number),
-        if number == 100 { 7 } else { number % 20 },
-    );
+    let (name, namespace) = (application_name(number), application_namespace(number));
     let labels = json!({"app": name});
     let container = json!({"name": "main", "image": format!("registry.example/{name}:1.0")});
     let mut deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
-        "metadata": {"name": name, "namespace": format!("ns-{namespace}"), "labels": labels},
+        "metadata": {"name": name, "namespace": namespace, "labels": labels},
         "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}}},
     });
     deployment["metadata"]["annotations"] = json!({

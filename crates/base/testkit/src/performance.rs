@@ -78,6 +78,7 @@ fn each_benchmark_replaces_only_its_own_section() {
             "pairs kubernetes",
             "pairs etcd",
             "console users",
+            "search applications",
             "traffic node",
             "traffic member",
             "traffic regions",

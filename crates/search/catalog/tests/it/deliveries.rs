@@ -8,7 +8,7 @@ use query::{Attribute, Deliveries, Delivery, DeliveryTerm, Period, delivery_uid}
 use serde_json::{Value, json};
 
 use crate::counts::expected_counts;
-use crate::harness::{batch, gvr, list_all, object, open, put, query};
+use crate::harness::{batch, delete, gvr, list_all, object, open, put, query};
 
 const CLUSTERS: [&str; 3] = ["a", "b", "c"];
 
@@ -85,11 +85,18 @@ fn fleet() -> (Vec<(&'static str, &'static str, Value)>, Table) {
 
 pub(crate) async fn sql_agrees_with_the_deliveries(catalog: &dyn Catalog) {
     let (mut objects, table) = fleet();
+    // Each object first has another owner, and a twin that is deleted.
     for (cluster, resource, object) in &objects {
-        catalog
-            .write(batch(cluster, resource, [put(object)]))
-            .await
-            .unwrap();
+        let (mut earlier, mut twin) = (object.clone(), object.clone());
+        earlier["metadata"]["ownerReferences"] = json!([{"uid": "u'0", "controller": true}]);
+        twin["metadata"]["name"] = json!("twin");
+        let namespace = object["metadata"]["namespace"].as_str().unwrap();
+        for changes in [
+            [put(&earlier), put(&twin)],
+            [put(object), delete(namespace, "twin")],
+        ] {
+            catalog.write(batch(cluster, resource, changes)).await.unwrap();
+        }
     }
     let text = |it: &Value, field: &str| it["metadata"][field].as_str().unwrap().to_owned();
     objects.sort_by_key(|(cluster, _, it)| (*cluster, text(it, "namespace"), text(it, "name")));
@@ -167,24 +174,32 @@ async fn a_released_database_keeps_its_history_and_answers_during_its_migration(
     let mut by_application = query("q=kind:pods&countBy=app");
     by_application.bind(&table);
 
-    let catalog = open(&StorageConfig::sqlite(&path)).await;
-    // A write waits for the migration. Counts that are not current are not used, as during it.
-    catalog.write(batch("other", "pods", [])).await.unwrap();
-    for statement in [
-        "",
-        "DELETE FROM search_delivery_state; DELETE FROM search_delivery_counts",
-    ] {
-        let current = "SELECT sum(objects) FROM search_delivery_counts JOIN search_delivery_state";
-        assert!(
-            raw_client
-                .query_one(current, [], |row| row.get::<_, i64>(0))
-                .unwrap()
-                > 2
-        );
-        raw_client.execute_batch(statement).unwrap();
+    // As the earlier release writes, after a downgrade.
+    let deletion =
+        "DELETE FROM search_objects WHERE id = (SELECT max(id) FROM search_objects WHERE kind = 'Pod');
+        UPDATE search_state SET sequence = sequence + 1";
+    let assert_count = async |catalog: &dyn Catalog, count| {
         let groups = catalog.count(&by_application).await.unwrap().groups;
-        assert_eq!(groups, [(vec![Some("default/shop".to_owned())], 2)].into());
-    }
+        assert_eq!(groups, [(vec![Some("default/shop".to_owned())], count)].into());
+    };
+    let migrated = async |count| {
+        let catalog = open(&StorageConfig::sqlite(&path)).await;
+        assert_count(&*catalog, count).await;
+        // A write waits for the migration.
+        catalog.write(batch("other", "pods", [])).await.unwrap();
+        let stored = "SELECT objects FROM search_delivery_counts JOIN search_delivery_state JOIN search_state USING (sequence) WHERE kind = 'Pod'";
+        assert_eq!(
+            raw_client.query_one(stored, [], |row| row.get(0).map(i64::cast_unsigned)),
+            Ok(count)
+        );
+        assert_count(&*catalog, count).await;
+        catalog
+    };
+    let first = migrated(2).await;
+    raw_client.execute_batch(deletion).unwrap();
+    assert_count(&*first, 1).await;
+    drop(first);
+    let catalog = migrated(1).await;
     let period = Period {
         since: 0,
         before: i64::MAX,
