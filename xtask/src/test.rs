@@ -19,7 +19,7 @@ const DIFFERENTIAL_SEEDS: &str = "0..200";
 /// The explorer's histories that always run. Among them are a rollback, an undo, a failed release, hooks and marks.
 const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878";
 /// Histories of `--commits` in which objects move into and out of charts across a rollback.
-const EXPLORER_COMMIT_SEEDS: &str = "148,170407674,195568023,365755351,738433766,738433779,857938090";
+const EXPLORER_COMMIT_SEEDS: &str = "65,148,170407674,195568023,365755351,738433766,738433779,857938090";
 
 /// The scenarios that [`long`] plays to Flux and Argo CD again.
 const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "-parent"];

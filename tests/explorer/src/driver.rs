@@ -194,6 +194,13 @@ impl<'a> Driver<'a> {
                     outcome?;
                 }
             }
+            Action::RollBack(release) => {
+                for number in 1..=self.members.len() {
+                    let kubeconfig = self.fleet.rig.path(&format!("member-{number}.kubeconfig"));
+                    let mut helm = self.fleet.rig.client("helm", &kubeconfig)?;
+                    output(helm.args(renderer.rollback(*release).split(' ')), "")?;
+                }
+            }
             Action::Create(foreign) => self
                 .members
                 .iter()

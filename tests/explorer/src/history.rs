@@ -59,6 +59,9 @@ pub(crate) enum Edit {
     Relabel(Change),
     /// Somebody creates the object in the members, and then a commit adds it.
     Adopt(Item),
+    /// Somebody runs `helm rollback` on the [chart that has given up objects](State::shrunk_release), and then a commit
+    /// removes objects from that chart.
+    RollBackByHand(Vec<Key>),
     /// A commit that fails. Only `Revert`, `Fix`, `Undo` and `Delete` apply after it.
     Break(Option<Change>, Defect),
     /// Commits the content before the last commit.
@@ -140,6 +143,11 @@ impl State {
                     settings,
                 )?;
             }
+            Edit::RollBackByHand(keys) => {
+                let place = self.shrunk_release()?;
+                let change = Change::Remove(keys.iter().map(|it| (it.clone(), place)).collect());
+                next.commit(self.changed(&change, settings)?, settings)?;
+            }
             Edit::Break(change, defect) => next = self.broken(change.as_ref(), defect, settings)?,
             Edit::Revert => {
                 next.commit(self.previous.clone()?, settings)?;
@@ -216,6 +224,30 @@ impl State {
         let previous = self.previous.as_ref()?;
         let mut changed = APPS.into_iter().filter(|app| differ(previous, &self.items, *app));
         changed.next().filter(|_| changed.next().is_none())
+    }
+
+    /// The release whose only change in the last commit was that some of its objects moved to another release.
+    pub(crate) fn shrunk_release(&self) -> Option<Place> {
+        let previous = self.previous.as_ref()?;
+        let has_moved = |old: &Item| {
+            let is_same = |it: &Item| {
+                *old == Item {
+                    place: old.place,
+                    ..it.clone()
+                }
+            };
+            let is_elsewhere = |it: &&Item| it.place.chart != old.place.chart && self.is_release(it.place);
+            self.items.iter().filter(is_elsewhere).any(is_same)
+        };
+        let place = previous
+            .iter()
+            .find(|it| self.is_release(it.place) && has_moved(it))?
+            .place;
+        let [before, after] =
+            [previous, &self.items].map(|all| Vec::from_iter(all.iter().filter(|it| it.place == place)));
+        let has_only_lost = after.iter().all(|it| before.contains(it) && !it.is_hook())
+            && before.iter().all(|it| after.contains(it) || has_moved(it));
+        (has_only_lost && !after.is_empty()).then_some(place)
     }
 
     pub(crate) fn defective_app(&self) -> Option<App> {

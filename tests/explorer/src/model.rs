@@ -229,6 +229,8 @@ pub(crate) struct Settings {
     pub(crate) directories: bool,
     /// The second member can be taken offline.
     pub(crate) outages: bool,
+    /// Objects often move between releases, and somebody then rolls the earlier one back.
+    pub(crate) rollbacks: bool,
 }
 
 impl Settings {

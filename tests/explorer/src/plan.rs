@@ -27,6 +27,8 @@ pub(crate) enum Action {
     Patch(&'static str, App, Value),
     /// Runs the program with these arguments.
     Run(Vec<String>),
+    /// Runs `helm rollback` on a release in the members.
+    RollBack(Place),
     /// The actions in the members do nothing if their target is gone.
     Create(Foreign),
     Mark(Key, Mark),
@@ -127,7 +129,10 @@ impl Planner<'_> {
         if matches!(edit, Edit::Relabel(_)) {
             self.steps.push(self.second_directory(&next));
         }
-        if matches!(edit, Edit::Commit(_) | Edit::Adopt(_) | Edit::Break(..)) {
+        if matches!(
+            edit,
+            Edit::Commit(_) | Edit::Adopt(_) | Edit::RollBackByHand(_) | Edit::Break(..)
+        ) {
             self.last_commit = self.steps.len();
         }
         let (mut during, mut after) = self.intents(edit, &next);
@@ -169,6 +174,11 @@ impl Planner<'_> {
                         owner: None,
                     }),
                 );
+                (actions, waits)
+            }
+            Edit::RollBackByHand(_) => {
+                let (mut actions, waits) = self.commit(next);
+                actions.splice(..0, self.state.shrunk_release().map(Action::RollBack));
                 (actions, waits)
             }
             Edit::Undo { is_confirmed } => {
@@ -292,6 +302,7 @@ impl Planner<'_> {
             | Edit::Relabel(_)
             | Edit::Reconnect
             | Edit::Adopt(_)
+            | Edit::RollBackByHand(_)
             | Edit::Break(..)
             | Edit::Revert
             | Edit::Fix => {}
@@ -377,6 +388,7 @@ fn title(edit: &Edit) -> String {
                 Defect::Immutable(key) => format!("{change}edit an immutable field of {key}"),
             }
         }
+        Edit::RollBackByHand(keys) => format!("roll back by hand, and remove {}", list(&mut keys.iter())),
         Edit::Revert => "revert the last commit".to_owned(),
         Edit::Fix => "fix the last commit".to_owned(),
         Edit::Undo { is_confirmed } => format!("undo{}", if *is_confirmed { " with --yes" } else { "" }),

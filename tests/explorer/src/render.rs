@@ -40,6 +40,15 @@ impl Renderer {
         }
     }
 
+    /// Helm's arguments for going back by one revision.
+    pub(crate) fn rollback(&self, release: Place) -> String {
+        format!(
+            "rollback {} -n {}",
+            self.place(release),
+            self.namespace(Namespace::Existing)
+        )
+    }
+
     /// The name of a release, or of the Source or definition with some manifests.
     pub(crate) fn place(&self, place: Place) -> String {
         format!("{}-{place}", self.id)

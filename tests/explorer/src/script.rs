@@ -156,6 +156,10 @@ fn action(renderer: &Renderer, members: &str, action: &Action) -> String {
             )
         }
         Action::Run(arguments) => format!("\"$TOMBOLO\" {} </dev/null", arguments.join(" ")),
+        Action::RollBack(release) => in_members(format!(
+            "[ -s \"$D/member-$n\" ] && helm --kubeconfig \"$D/member-$n\" {}",
+            renderer.rollback(*release)
+        )),
         Action::Create(foreign) => {
             let needed = foreign.item.uses.iter().chain(&foreign.owner);
             let checks = needed.map(|it| {

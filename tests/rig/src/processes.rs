@@ -128,14 +128,18 @@ impl Rig {
         command
     }
 
-    /// kubectl falls back to `localhost:8080` without a kubeconfig, so an empty one is an error.
     pub fn kubectl(&self, kubeconfig: &Path) -> anyhow::Result<Command> {
+        self.client("kubectl", kubeconfig)
+    }
+
+    /// kubectl and Helm fall back to `localhost:8080` without a kubeconfig, so an empty one is an error.
+    pub fn client(&self, program: &str, kubeconfig: &Path) -> anyhow::Result<Command> {
         ensure!(
             kubeconfig.metadata().is_ok_and(|it| it.len() > 0),
             "{} is empty or missing",
             kubeconfig.display()
         );
-        let mut command = self.command(self.path("bin/kubectl"));
+        let mut command = self.command(self.path(&format!("bin/{program}")));
         command.arg("--kubeconfig").arg(kubeconfig);
         Ok(command)
     }

@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use fleet_api::drops::Wait;
 use fleet_api::feed::Feed;
 use machinery::ObjectKey;
+use serde_json::Value;
 
-use crate::{KeepReason, ObjectId};
+use crate::{KeepReason, ObjectId, marks};
 
 /// What the hub says about a member. The default wants nothing.
 #[derive(Debug, Default)]
 pub struct Hub {
     pub application: Application,
     pub interests: Vec<(ObjectId, Interest)>,
+    /// The objects that the HelmReleases report, each with its release. They have no API group.
+    pub reported: Vec<(ObjectId, ObjectId)>,
     /// The drops of the application and its peers that wait for the rest of their commits.
     pub awaited: Vec<Awaited>,
     /// The releases that are not deployed yet, and may take objects over.
@@ -130,6 +133,16 @@ impl Hub {
                 Interest::Listed(_) | Interest::Demanded(_) | Interest::Newest
             ) && other.is_same_object(id)
         })
+    }
+
+    /// Returns the wanted releases that report an object, other than the one that it names. A `helm rollback` by hand
+    /// makes an object that has moved name its earlier release again.
+    pub fn other_releases_with<'a>(&'a self, live: &Value) -> impl Iterator<Item = &'a ObjectId> + use<'a> {
+        let (id, named) = (ObjectId::from_object(live), marks::last_release(live));
+        let others = self.reported.iter().filter(move |(other, release)| {
+            other.is_rendered_as(&id) && named.as_ref().is_some_and(|it| it != release) && self.wants(release)
+        });
+        others.map(|it| &it.1)
     }
 
     /// Returns the objects of one kind of interest.

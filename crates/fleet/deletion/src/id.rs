@@ -129,6 +129,12 @@ impl ObjectId {
                 || (own.is_empty() || theirs.is_empty()) && !self.is_built_in() && !self.is_release())
     }
 
+    /// Returns whether this entry of a release may be a live object. A release gives a cluster-scoped one its namespace.
+    pub fn is_rendered_as(&self, live: &Self) -> bool {
+        (&self.kind.kind, &self.key.name) == (&live.kind.kind, &live.key.name)
+            && live.key.namespace().is_none_or(|it| it == self.key.namespace)
+    }
+
     /// Returns what is equal in the IDs of one object.
     pub fn identity(&self) -> Identity<'_> {
         (&self.key, &self.kind.kind, &self.kind.group)

@@ -143,3 +143,8 @@ pub fn protection(live: &Value) -> Option<KeepReason> {
 pub fn is_team_binding(object: &Value) -> bool {
     meta::kind(object) == "RoleBinding" && fleet_api::teams::of(object).is_some()
 }
+
+/// Returns the release that has had an object last. A manifest keeps the annotations of one that it has left.
+pub fn last_release(live: &Value) -> Option<ObjectId> {
+    installed_by(live).filter(|_| meta::annotation(live, fleet_api::annotations::APPLIED_HASH).is_none())
+}

@@ -154,11 +154,6 @@ impl Case<'_> {
         other.is_same_object(&self.id) || other.is_within(self.live)
     }
 
-    /// Returns the release that has had the object last. A manifest keeps the annotations of one that it has left.
-    fn release(&self) -> Option<ObjectId> {
-        marks::installed_by(self.live).filter(|_| meta::annotation(self.live, APPLIED_HASH).is_none())
-    }
-
     fn has_deadline(&self) -> bool {
         retention::deadline(self.live).is_some()
     }
@@ -259,7 +254,8 @@ impl Case<'_> {
         let Some(member) = &self.facts.member else {
             return Some(Verdict::Unread);
         };
-        (is_kept_on_upgrade(self.live) || self.is_data(member)).then_some(Verdict::Stay(Reason::LeftChart))
+        let is_kept = is_kept_on_upgrade(self.live) || self.is_data(member);
+        (is_kept && !matches!(member.holder, Holder::Present(_))).then_some(Verdict::Stay(Reason::LeftChart))
     }
 
     /// Conditions 3 and 4, as far as the hub knows.
@@ -353,7 +349,7 @@ impl Case<'_> {
         // It ran before the version that failed, and its earlier application has given it up.
         let has_moved = application.gone_back.is_some() && meta::annotation(self.live, TAKEN_OVER).is_some();
         // What the newest revision's charts render is unknown until they are deployed.
-        let may_be_rendered = self.release().is_some_and(|it| {
+        let may_be_rendered = marks::last_release(self.live).is_some_and(|it| {
             has_moved
                 || self.row.follows_application
                     && application.is_changing

@@ -4,6 +4,7 @@ use deletion::marks::protection;
 use deletion::{KeepReason, ObjectId};
 use fleet_api::retention::{self, FROM, HOLDERS, PERIOD, UNTIL};
 use fleet_api::{annotations, labels};
+use helm_plan::ownership;
 use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -36,7 +37,11 @@ fn unmark_patch() -> Value {
 pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
     let (mut patch, is_marked) = (unmark_patch(), protection(live) == Some(KeepReason::Annotated));
     // Its new holder must know that it may delete it.
-    if matches!(reason, KeepReason::TakenOver(_)) {
+    if let KeepReason::TakenOver(holder) = reason {
+        if holder.is_release() {
+            meta::set_annotation(&mut patch, ownership::RELEASE_NAME, &holder.key.name);
+            meta::set_annotation(&mut patch, ownership::RELEASE_NAMESPACE, &holder.key.namespace);
+        }
         for key in [annotations::ORIGIN, annotations::TAKEN_OVER, retention::PERIOD] {
             meta::ensure_annotations(&mut patch).remove(key);
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use deletion::{Application, Hub, Interest, KeepReason, Receiver, Stage, Verdict};
-use distribution::render::base::base_name;
+use distribution::render::base::{base_name, subscription_name};
 use fleet_api::annotations::{MOVED_OBJECTS, OVERRIDES, VERSION};
 use fleet_api::apps::{Description, DescriptionPhase};
 use fleet_api::data::{is_annotated, may_hold_data};
@@ -15,7 +15,7 @@ use fleet_api::{labels, retention, teams, terms};
 use helm_plan::spec::Target;
 use k8s_client::ObjectKey;
 use machinery::conditions::condition;
-use machinery::meta;
+use machinery::{Gvk, meta};
 use serde_json::Value;
 
 use crate::demand::{Demand, Entry, Placement};
@@ -79,22 +79,7 @@ pub(crate) fn collect(state: &HubState<'_>) -> Hub {
                 .map(|id| (key.clone(), id)),
         );
     }
-    for it in state
-        .releases
-        .iter()
-        .filter(|it| Some(meta::name(it)) != state.remover)
-    {
-        let name = meta::controller(it).map_or_else(|| meta::name(it).to_owned(), |owner| owner.name);
-        let key = ObjectKey::new(meta::namespace(it), name);
-        let claimed = Target::claimed_by(it).map(|it| release::id(&it));
-        let desired = Target::from_release(it).ok().filter(|_| !meta::is_deleting(it));
-        // Orphan removal skips a release that a HelmRelease still claims.
-        let managed = claimed.clone().filter(|_| state.remover.is_none());
-        let managed = desired.map(|it| release::id(&it)).into_iter().chain(managed);
-        hub.interests
-            .extend(managed.map(|id| (id, Interest::Managed(key.clone()))));
-        applied.extend(claimed.map(|id| (key, id)));
-    }
+    applied.extend(add_releases(state, &mut hub));
     for (key, ids) in state.orphans {
         applied.extend(ids.iter().map(|id| (key.clone(), id.clone())));
     }
@@ -148,6 +133,35 @@ pub(crate) fn collect(state: &HubState<'_>) -> Hub {
     hub.interests
         .extend(dependent_operand(state, &hub).map(|it| (it, Interest::Dependent)));
     hub
+}
+
+/// Adds what the HelmReleases manage and report. Returns the releases that they have claimed, each with its Description.
+fn add_releases(state: &HubState<'_>, hub: &mut Hub) -> Vec<(ObjectKey, ObjectId)> {
+    let mut applied = Vec::new();
+    for it in state
+        .releases
+        .iter()
+        .filter(|it| Some(meta::name(it)) != state.remover)
+    {
+        let name = meta::controller(it).map_or_else(|| meta::name(it).to_owned(), |owner| owner.name);
+        let key = ObjectKey::new(meta::namespace(it), name);
+        let claimed = Target::claimed_by(it).map(|it| release::id(&it));
+        let desired = Target::from_release(it).ok().filter(|_| !meta::is_deleting(it));
+        // Orphan removal skips a release that a HelmRelease still claims.
+        let managed = claimed.clone().filter(|_| state.remover.is_none());
+        let managed = desired.map(|it| release::id(&it)).into_iter().chain(managed);
+        hub.interests
+            .extend(managed.map(|id| (id, Interest::Managed(key.clone()))));
+        if let Some(release) = claimed {
+            let reported = helm_plan::status::objects(it).map(|[kind, namespace, name]| ObjectId {
+                kind: Gvk::new("", kind),
+                key: ObjectKey::new(namespace, name),
+            });
+            hub.reported.extend(reported.map(|id| (id, release.clone())));
+            applied.push((key, release));
+        }
+    }
+    applied
 }
 
 /// Returns a custom object that an application which requires this one is about to delete. If this one is no longer defined,
@@ -237,13 +251,6 @@ fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<Receiver> {
         .collect()
 }
 
-/// Returns the name of a Description's Subscription, without its namespace.
-pub(crate) fn subscription_name(description: &str) -> &str {
-    base_name(description)
-        .and_then(|it| it.rsplit_once('-'))
-        .map_or(description, |it| it.0)
-}
-
 /// Returns what the application of the removed objects, and their cluster, say about them.
 fn of_owner(state: &HubState<'_>) -> Hub {
     let (entry, description) = (state.demand.owner(&state.owner.name), state.description());
@@ -254,7 +261,9 @@ fn of_owner(state: &HubState<'_>) -> Hub {
     ) {
         (Some(entry), _) => entry.namespaced_name(),
         (None, Some((namespace, name))) => format!("{namespace}/{name}"),
-        (None, None) => subscription_name(&state.owner.name).to_owned(),
+        (None, None) => subscription_name(&state.owner.name)
+            .unwrap_or(&state.owner.name)
+            .to_owned(),
     };
     let kept = description
         .map(distribution::render::kept::listed)

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use crate::markers::ADOPTED;
 use crate::spec::Target;
 
-const RELEASE_NAME: &str = "meta.helm.sh/release-name";
-const RELEASE_NAMESPACE: &str = "meta.helm.sh/release-namespace";
+pub const RELEASE_NAME: &str = "meta.helm.sh/release-name";
+pub const RELEASE_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Marks an object that an uninstall left behind.
 const RELEASED: &str = "apps.tombolo.io/released";

@@ -10,7 +10,7 @@ use fleet_api::{reasons, releases, secret};
 use jiff::Timestamp;
 use machinery::json::list;
 use machinery::patch::merge_patch;
-use machinery::{ObjectKey, conditions, meta};
+use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use crate::command::Operation;
@@ -111,13 +111,13 @@ fn inventory(stored: &StoredRevision) -> BTreeSet<String> {
     objects.iter().flatten().map(entry).collect()
 }
 
-/// Returns whether a HelmRelease is in its desired state, and has a namespaced object in it.
-pub fn has_object(release: &Value, kind: &str, key: &ObjectKey) -> bool {
-    let (status, entry) = (HelmRelease::view(release).status(), format!("{kind}/{key}"));
-    !meta::is_deleting(release)
-        && status.phase() == Some("deployed")
-        && status.observed_generation() == Some(meta::generation(release))
-        && status.objects().as_slice().iter().any(|it| *it == entry)
+/// Returns the kind, namespace and name of each entry of a HelmRelease's `status.objects`.
+pub fn objects(release: &Value) -> impl Iterator<Item = [&str; 3]> {
+    let entries = HelmRelease::view(release).status().objects().as_slice();
+    entries.iter().filter_map(|entry| {
+        let mut parts = entry.as_str()?.splitn(3, '/');
+        Some([parts.next()?, parts.next()?, parts.next()?])
+    })
 }
 
 fn changes(old: &Value, status: Value) -> Option<Value> {

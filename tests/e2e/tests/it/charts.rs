@@ -555,9 +555,22 @@ fn a_rollback_by_hand_does_not_cost_another_release_its_object() {
     std::fs::write(&kubeconfig, up.ours(&["kubeconfig", "member-1"])).unwrap();
     let holder = r"-n web get configmap moved -o 'jsonpath={.metadata.annotations.meta\.helm\.sh/release-name} {.metadata.uid}'";
     let before = member.run(holder);
-    charts.helm(Some(&kubeconfig), "rollback old 1 -n web");
-    assert!(member.run(holder).starts_with("old "));
-    deliver("old", &["added"], 4);
-    assert_eq!(member.run(holder), before);
-    assert!(member.try_run("-n web get configmap dropped").is_err());
+    let upgrade = || deliver("old", &["added"], 4);
+    let uninstall = || drop(hub.run("delete subscription old --timeout=2m"));
+    for change in [&upgrade as &dyn Fn(), &uninstall] {
+        charts.helm(Some(&kubeconfig), "rollback old 1 -n web");
+        assert!(member.run(holder).starts_with("old "));
+        change();
+        wait_for("the dropped object is gone", LIMIT, || {
+            member
+                .try_run("-n web get configmap dropped")
+                .err()
+                .ok_or("it exists".into())
+        });
+        assert_eq!(member.run(holder), before);
+    }
+    hub.run("delete subscription new --timeout=2m");
+    wait_for("it goes with its release", LIMIT, || {
+        member.try_run(holder).err().ok_or("it exists".into())
+    });
 }

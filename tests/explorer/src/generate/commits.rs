@@ -14,6 +14,7 @@ pub(crate) fn refactorings(seed: u64, outages: bool) -> History {
         refactors: true,
         release_options: seed % 2 == 1,
         outages,
+        rollbacks: seed % 4 == 1,
         format,
         approval: generator.chance(25) && format != Format::Sources,
         // Only a root of Argo CD with a directory for each cluster delivers its Applications to all.
@@ -67,6 +68,11 @@ impl Generator {
                 Edit::Disconnect
             });
         }
+        if self.settings.rollbacks
+            && let Some(edit) = self.towards_rollback()
+        {
+            return Some(edit);
+        }
         let (change, receiver) = self.refactoring()?;
         let app = if self.chance(75) { receiver } else { self.app() };
         Some(match self.below(100) {
@@ -83,6 +89,20 @@ impl Generator {
             98 => Edit::Delete(app),
             _ => Edit::Expire,
         })
+    }
+
+    /// Moves an object to another application's release, or else rolls back the release that has just lost one.
+    fn towards_rollback(&mut self) -> Option<Edit> {
+        let mut items = self.wanted();
+        if let Some(place) = self.state.shrunk_release().filter(|_| self.chance(90)) {
+            items.retain(|it| it.place == place);
+            items.truncate(if self.chance(40) { 1 } else { items.len() });
+            return Some(Edit::RollBackByHand(items.into_iter().map(|it| it.key).collect()));
+        }
+        items.retain(|it| it.place.chart.is_some());
+        let (item, app) = (self.pick(&items).filter(|_| self.chance(60))?, self.pick(&APPS)?);
+        let chart = Some(2 * app as u8);
+        Some(Edit::Commit(Change::Move(vec![item.key], Place { app, chart })))
     }
 
     /// A change, and an application that it adds to.
@@ -141,7 +161,7 @@ fn a_few_hundred_seeds_have_every_refactoring() {
     let text: String = (0..200)
         .map(|seed| format!("{:?}", refactorings(seed, true)))
         .collect();
-    for word in "Sources|Flux|ArgoCd|approval: true|Create(|Merge(|MoveChart(|Move(|Edit(|Rename(|Relabel(|Typo(|Excluded(|Syntax(|Revert|Fix|Reconnect".split('|') {
+    for word in "Sources|Flux|ArgoCd|approval: true|Create(|Merge(|MoveChart(|Move(|Edit(|Rename(|Relabel(|Typo(|Excluded(|Syntax(|Revert|Fix|Reconnect|RollBackByHand".split('|') {
         assert!(text.contains(word), "no history has {word}");
     }
 }

@@ -6,7 +6,7 @@ use fleet_api::feed::Feed;
 use machinery::meta;
 
 use super::Case;
-use crate::{Awaited, Holder, Member, Reason, Receiver, Verdict};
+use crate::{Awaited, Holder, Member, Reason, Receiver, Verdict, marks};
 
 impl Case<'_> {
     /// Retained data can be taken over until it expires.
@@ -21,7 +21,7 @@ impl Case<'_> {
     pub(super) fn awaits_commit(&self, is_data: bool) -> Option<Verdict> {
         let is_listed =
             |it: &Feed| (it.is_chart() || it.name == self.id.key.name) && self.id.is_from_feed(it);
-        let release = self.release();
+        let release = marks::last_release(self.live);
         let has_left_chart = release.as_ref().is_some_and(|it| self.hub.wants(it));
         // What a step back takes out of a chart is not from the commit.
         let is_from_commit = self.row.follows_application || self.hub.application.gone_back.is_none();

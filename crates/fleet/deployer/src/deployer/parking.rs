@@ -176,7 +176,9 @@ impl Deployer {
         let data = RetainedData {
             feed: id.to_feed(),
             uid: String::new(),
-            subscription: crate::needs::subscription_name(&key.name).to_owned(),
+            subscription: distribution::render::base::subscription_name(&key.name)
+                .unwrap_or(&key.name)
+                .to_owned(),
             until: None,
             held_for: None,
             reason: Some(cause),

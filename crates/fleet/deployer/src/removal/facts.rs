@@ -68,11 +68,11 @@ impl Removal<'_> {
                 request.is_with_claims,
             )
         };
-        // With any other cause, its holder is the one who asks.
-        let holder = if request.cause == Cause::Drop {
-            self.holder_of(request).await?
-        } else {
-            Holder::Gone
+        let holder = match self.other_release_with(request).await? {
+            Some(release) => Holder::Present(release),
+            None if request.cause == Cause::Drop => self.holder_of(request).await?,
+            // With any other cause, its holder is the one who asks.
+            None => Holder::Gone,
         };
         let member = Member {
             surroundings: &surroundings,
@@ -163,6 +163,19 @@ impl Removal<'_> {
         false
     }
 
+    /// Returns a release that has deployed an object and still has it, though the object names another.
+    pub(super) async fn other_release_with(&self, request: Request<'_>) -> Result<Option<ObjectId>, Problem> {
+        let id = ObjectId::from_object(request.live);
+        for release in Vec::from_iter(request.hub.other_releases_with(request.live)) {
+            let revisions = self.revisions_since_deployed(release).await?;
+            let is_deployed = revisions.iter().any(|it| it.info.status == "deployed");
+            if is_deployed && revisions.iter().all(|it| has(&it.objects(), &id)) {
+                return Ok(Some(release.clone()));
+            }
+        }
+        Ok(None)
+    }
+
     async fn holder_of(&self, request: Request<'_>) -> Result<Holder, Problem> {
         let (id, mut state) = (ObjectId::from_object(request.live), Holder::Gone);
         // A Team can write these annotations, so they must not reveal what other namespaces have.
@@ -200,23 +213,16 @@ impl Removal<'_> {
             stored => stored?,
         };
         Ok(stored.map(|stored| {
-            // The manifest gives a cluster-scoped object the release's namespace.
-            let is_same = |it: &Value| {
-                let it = ObjectId::from_object(it);
-                it.is(&id.kind.group, &id.kind.kind)
-                    && it.key.name == id.key.name
-                    && (id.key.namespace.is_empty() || it.key == id.key)
-            };
             let is_deployed = stored.info.status == "deployed";
             // A failed atomic install is undone, so only a manifest that was running passes to a release that is not deployed.
             let is_running =
                 retention::deadline(live).is_none() && meta::annotation(live, APPLIED_HASH).is_some();
             // An uninstall records its objects before it omits them.
             let is_dropped = crate::release::is_managed(&stored.secret) && !request.hub.wants(release);
-            let has_it = stored.objects().iter().chain(&stored.hooks()).any(is_same);
+            let has_it = has(&stored.objects(), &id) || has(&stored.hooks(), &id);
             if has_it && (is_deployed && !is_dropped || is_running && stored.info.status != "uninstalling") {
                 Holder::Present(release.clone())
-            } else if is_deployed && !has_it && !stored.omitted().iter().any(is_same) {
+            } else if is_deployed && !has_it && !has(&stored.omitted(), &id) {
                 Holder::Gone
             } else {
                 Holder::Leaving(release.clone())
@@ -238,4 +244,10 @@ impl Removal<'_> {
             }
         }))
     }
+}
+
+/// Returns whether a release's manifest has a live object.
+fn has(manifest: &[Value], live: &ObjectId) -> bool {
+    let mut ids = manifest.iter().map(ObjectId::from_object);
+    ids.any(|it| it.kind.group == live.kind.group && it.is_rendered_as(live))
 }

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::facts::Request;
 use super::{Removal, RemovalResult, drop_request, served};
 use crate::outcome::Problem;
-use crate::plan;
+use crate::{plan, release};
 
 /// The objects that a release drops in one operation.
 #[derive(Clone, Copy)]
@@ -25,6 +25,8 @@ pub struct Dropped<'a> {
     pub cause: Cause,
     /// As its manifest names them.
     pub ids: &'a [ObjectId],
+    /// The objects of the application's other charts. They are never deleted.
+    pub of_siblings: &'a [ObjectId],
     /// Those that the operation took over. They stay if it is undone.
     pub existing: &'a [ObjectId],
     /// The origin of the release, and so of its objects that record none.
@@ -54,6 +56,15 @@ impl Removal<'_> {
             plan::owner(live).is_none() || !is_undone && meta::annotation(live, APPLIED_HASH).is_none()
         };
         objects.retain(|it| is_own(&it.1) && is_free(&it.1));
+        let is_moved = |id: &ObjectId| dropped.of_siblings.iter().any(|it| it.is_same_object(id));
+        for (_, live, resource) in Vec::from_iter(objects.extract_if(.., |it| is_moved(it.0))) {
+            if let Some(other) = self
+                .other_release_with(drop_request(&live, hub, discovery))
+                .await?
+            {
+                self.give_back(&live, resource, dropped, &other).await?;
+            }
+        }
         let mut cause = dropped.cause;
         for (_, live, _) in objects.iter().filter(|_| dropped.cause == Cause::Uninstall) {
             let live = &as_part_of_release(live.clone(), dropped);
@@ -145,6 +156,10 @@ impl Removal<'_> {
                 return Ok(Err("its controller to give up its claims".to_owned()));
             }
             Verdict::Wait(event) if is_uninstall => return Ok(Err(event.clone())),
+            Verdict::Release(KeepReason::TakenOver(other)) if other.is_release() => {
+                self.give_back(stored, resource, dropped, other).await?;
+                return Ok(Ok(None));
+            }
             Verdict::Release(reason) => {
                 self.protect_namespace_of(&id, reason).await?;
                 // A later revision may have it again.
@@ -189,6 +204,19 @@ impl Removal<'_> {
         )
         .await?;
         Ok(Ok(None))
+    }
+
+    /// Makes an object name the release that has it.
+    async fn give_back(
+        &self,
+        live: &Value,
+        resource: &ApiResource,
+        dropped: Dropped<'_>,
+        to: &ObjectId,
+    ) -> Result<(), Problem> {
+        let origin = Origin::from_object(&as_part_of_release(live.clone(), dropped));
+        let patch = ownership::take_patch(live, &release::target(to), origin.as_str());
+        self.write(live, resource, patch).await.map(drop)
     }
 
     /// Gets those objects of a release that exist, in versions that the member serves.

@@ -1,5 +1,7 @@
 //! Applies the deletion rule to a Helm release. The caller runs Helm.
 
+use std::collections::BTreeSet;
+
 use deletion::{Cause, Hub, Interest, Verdict};
 use fleet_api::kubernetes::SECRETS;
 use helm_plan::markers;
@@ -117,12 +119,12 @@ impl Removal<'_> {
         // The rollback of an atomic upgrade marks an object that has moved as its own again.
         let of_siblings = self.objects_of_siblings(hub).await?;
         let is_moved = |id: &ObjectId| of_siblings.iter().any(|it| it.is_same_object(id));
-        let ids = &Vec::from_iter(all.iter().filter(|it| !is_moved(it)).cloned());
         let dropped = Dropped {
             is_postponed: false,
             release: id,
             cause: Cause::Uninstall,
-            ids,
+            ids: &all,
+            of_siblings: &of_siblings,
             existing: &[],
             origin: markers::CREATED,
         };
@@ -137,7 +139,7 @@ impl Removal<'_> {
         ]
         .concat();
         let mut earlier = self.objects_of_earlier_revisions(id, stored).await?;
-        earlier.retain(|it| !known.iter().any(|known| known.is_same_object(it)) && !is_moved(it));
+        earlier.retain(|it| !known.iter().any(|known| known.is_same_object(it)));
         let earlier = Dropped {
             cause: Cause::Upgrade,
             ids: &earlier,
@@ -180,6 +182,18 @@ impl Removal<'_> {
         if newest.info.status == "deployed" {
             return Ok(Vec::new());
         }
+        let revisions = self.revisions_since_deployed(id).await?;
+        let objects = revisions.iter().flat_map(StoredRevision::objects);
+        Ok(Vec::from_iter(BTreeSet::from_iter(
+            objects.map(|it| ObjectId::from_object(&it)),
+        )))
+    }
+
+    /// Returns the last deployed revision of a release and the later ones, or all if none is deployed.
+    pub(super) async fn revisions_since_deployed(
+        &self,
+        id: &ObjectId,
+    ) -> Result<Vec<StoredRevision>, Problem> {
         let selector = ListOptions::labels(stored::selector(&release::target(id)));
         let listed = self
             .member
@@ -188,21 +202,14 @@ impl Removal<'_> {
         let secrets = listed
             .map_err(|error| Problem::from_error(id, "list", &SECRETS, &error))?
             .items;
-        let all = Vec::from_iter(secrets.into_iter().flat_map(StoredRevision::from_secret));
+        let mut all = Vec::from_iter(secrets.into_iter().flat_map(StoredRevision::from_secret));
         let deployed = all
             .iter()
             .filter(|it| it.info.status == "deployed")
             .map(|it| it.revision)
             .max();
-        let objects = all
-            .iter()
-            .filter(|it| Some(it.revision) >= deployed)
-            .flat_map(StoredRevision::objects);
-        Ok(
-            std::collections::BTreeSet::from_iter(objects.map(|it| ObjectId::from_object(&it)))
-                .into_iter()
-                .collect(),
-        )
+        all.retain(|it| Some(it.revision) >= deployed);
+        Ok(all)
     }
 
     /// Returns the objects of the releases that the same Description keeps.

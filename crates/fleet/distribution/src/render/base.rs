@@ -119,6 +119,11 @@ pub fn base_name(description: &str) -> Option<&str> {
         .find_map(|deployer| description.strip_suffix(deployer.suffix()))
 }
 
+/// Returns the name of a Description's Subscription, without its namespace.
+pub fn subscription_name(description: &str) -> Option<&str> {
+    Some(base_name(description)?.rsplit_once('-')?.0)
+}
+
 /// Returns the name of the other Description of the same Base.
 pub fn sibling_name(description: &str) -> Option<String> {
     description_names(base_name(description)?).find(|it| it != description)

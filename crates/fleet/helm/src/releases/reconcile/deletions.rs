@@ -6,13 +6,13 @@ use fleet_api::annotations::ORIGIN;
 use helm_plan::command::Operation;
 use helm_plan::spec::Target;
 use helm_plan::stored::StoredRevision;
-use helm_plan::{markers, ownership, skipped, status};
+use helm_plan::{markers, ownership, skipped};
 use k8s_client::{Client, EventType};
 use machinery::meta;
 use serde_json::Value;
 
 use super::guard::{Run, ids, lists};
-use super::{Controller, Pass, PassError};
+use super::{Pass, PassError};
 use crate::admission::Verdict;
 
 /// What a run may delete.
@@ -104,19 +104,15 @@ impl Pass<'_> {
             return self.admit_replacement(run, live).await;
         }
         let member = self.identity(&run.target.namespace).await?.existing;
-        if ownership::release_of(live).is_some_and(|it| it != *run.target) || lists(&deletions.of_charts, &id)
-        {
+        if ownership::release_of(live).is_some_and(|it| it != *run.target) {
             return Ok(Verdict::Skip);
         }
         let is_manifest = plan::owner(live).is_some()
             && meta::annotation(live, fleet_api::annotations::APPLIED_HASH).is_some();
-        if is_manifest && !lists(&run.existing, &id) || lists(&deletions.of_manifests, &id) {
+        let goes_to_manifest =
+            is_manifest && !lists(&run.existing, &id) || lists(&deletions.of_manifests, &id);
+        if goes_to_manifest && !lists(&deletions.of_charts, &id) {
             self.patch(&member, live, &ownership::hand_over_patch(live, &self.origin))
-                .await?;
-            return Ok(Verdict::Skip);
-        }
-        if let Some(other) = self.other_release_with(run, &id) {
-            self.patch(&member, live, &ownership::take_patch(live, &other, &self.origin))
                 .await?;
             return Ok(Verdict::Skip);
         }
@@ -134,20 +130,6 @@ impl Pass<'_> {
             .map_or(Verdict::Skip, |_| Verdict::Allow))
     }
 
-    /// Returns another release whose current revision has an object that an upgrade drops. The object may still name
-    /// this one, because a `helm rollback` by hand takes back what has moved.
-    fn other_release_with(&self, run: &Run<'_>, id: &ObjectId) -> Option<Target> {
-        if run.deletions.cause != Cause::Upgrade || id.key.namespace().is_none() {
-            return None;
-        }
-        let Controller { releases, config, .. } = self.controller;
-        let releases = releases.list_namespace(&config.namespace).into_iter();
-        let having = releases.filter(|it| status::has_object(it, &id.kind.kind, &id.key));
-        having
-            .filter_map(|it| Target::claimed_by(&it))
-            .find(|it| it != run.target)
-    }
-
     async fn ask_deployer(&self, run: &Run<'_>) -> Result<Vec<Permit>, PassError> {
         let (deployer, deletions) = (&self.controller.config.deployer, &run.deletions);
         if deletions.cause == Cause::Uninstall
@@ -159,9 +141,8 @@ impl Pass<'_> {
             ));
         }
         let mut dropped = deletions.dropped.clone();
-        dropped.retain(|it| !lists(&deletions.of_charts, it) && !lists(&deletions.of_manifests, it));
-        dropped.retain(|it| self.other_release_with(run, it).is_none());
-        self.drop_objects(run.target, deletions.cause, &dropped, &run.existing)
+        dropped.retain(|it| !lists(&deletions.of_manifests, it));
+        self.drop_objects(run.target, deletions.cause, &dropped, Some(run))
             .await
     }
 
@@ -171,13 +152,14 @@ impl Pass<'_> {
         target: &Target,
         cause: Cause,
         ids: &[ObjectId],
-        existing: &[ObjectId],
+        run: Option<&Run<'_>>,
     ) -> Result<Vec<Permit>, PassError> {
         let dropped = Dropped {
             release: &release::id(target),
             cause,
             ids,
-            existing,
+            of_siblings: run.map_or(&[], |it| &it.deletions.of_charts),
+            existing: run.map_or(&[], |it| &it.existing),
             origin: &self.origin,
             is_postponed: false,
         };

@@ -129,7 +129,7 @@ impl Pass<'_> {
         if !earlier.is_empty() {
             let member = self.identity(&target.namespace).await?.existing;
             for permit in self
-                .drop_objects(target, Cause::FailedInstall, &earlier, &[])
+                .drop_objects(target, Cause::FailedInstall, &earlier, None)
                 .await?
             {
                 self.delete(&member, &permit).await?;

@@ -83,7 +83,7 @@ impl Pass<'_> {
                 .map(|it| ObjectId::from_object(&it)),
         );
         if !left.is_empty() {
-            self.drop_objects(target, Cause::Upgrade, &left, &[]).await?;
+            self.drop_objects(target, Cause::Upgrade, &left, None).await?;
         }
         for crd in stored.crds() {
             let resource = &kubernetes::CUSTOM_RESOURCE_DEFINITIONS;
