@@ -32,8 +32,8 @@ pub trait Deliveries: Debug + Send + Sync {
     /// That of a stored object, or of an owner that one names.
     fn of_uid(&self, cluster: &str, uid: &str) -> Delivery;
 
-    /// That of any version of an object, also a past one.
-    fn of_object(&self, cluster: &str, object: &Value) -> Delivery;
+    /// That of an object now, or of a version from the history `at` the time of its change, in microseconds.
+    fn of_object(&self, cluster: &str, object: &Value, at: Option<i64>) -> Delivery;
 
     fn clusters(&self) -> Vec<&str>;
 
@@ -91,8 +91,8 @@ impl PartialEq for DeliveryTest {
 }
 
 impl DeliveryTest {
-    pub(crate) fn holds(&self, cluster: &str, object: &Value) -> bool {
-        (self.deliveries.as_ref()).is_some_and(|it| self.term.holds(&it.of_object(cluster, object)))
+    pub(crate) fn holds(&self, cluster: &str, object: &Value, at: Option<i64>) -> bool {
+        (self.deliveries.as_ref()).is_some_and(|it| self.term.holds(&it.of_object(cluster, object, at)))
     }
 }
 

@@ -224,10 +224,14 @@ pub enum Test {
 impl Test {
     /// Whether an object matches. Without `gvr`, resource tests fail.
     pub fn holds(&self, cluster: &str, gvr: Option<&Gvr>, object: &Value) -> bool {
+        self.holds_at(cluster, gvr, object, None)
+    }
+
+    fn holds_at(&self, cluster: &str, gvr: Option<&Gvr>, object: &Value, at: Option<i64>) -> bool {
         let metadata = &object["metadata"];
         let text = |field: &str| metadata[field].as_str().unwrap_or_default();
         let created = || timestamp_micros(&metadata["creationTimestamp"]);
-        let passes = |filter: &Filter| filter.test.holds(cluster, gvr, object) != filter.negated;
+        let passes = |filter: &Filter| filter.test.holds_at(cluster, gvr, object, at) != filter.negated;
         match self {
             Self::Cluster(patterns) => Pattern::any_matches(patterns, cluster),
             Self::Resource(resources) => gvr.is_some_and(|gvr| ResourceFilter::any_matches(resources, gvr)),
@@ -245,7 +249,7 @@ impl Test {
             }),
             Self::Unhealthy => is_unhealthy(object),
             Self::Controller(uids) => meta::controller(object).is_some_and(|it| uids.contains(&it.uid)),
-            Self::Delivery(test) => test.holds(cluster, object),
+            Self::Delivery(test) => test.holds(cluster, object, at),
             Self::Any(filters) => filters.iter().any(passes),
             Self::All(filters) => filters.iter().all(passes),
         }
@@ -316,6 +320,11 @@ impl std::ops::Not for Filter {
 impl Filter {
     pub fn matches(&self, cluster: &str, gvr: &Gvr, object: &Value) -> bool {
         self.test.holds(cluster, Some(gvr), object) != self.negated
+    }
+
+    /// Like [`Self::matches`], for a version from the history and the time of its change, in microseconds.
+    pub fn matched_at(&self, cluster: &str, gvr: &Gvr, object: &Value, at: i64) -> bool {
+        self.test.holds_at(cluster, Some(gvr), object, Some(at)) != self.negated
     }
 
     pub(crate) fn all(filters: Vec<Self>) -> Self {

@@ -100,7 +100,8 @@ pub struct ClusterRules {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delete_unowned: bool,
     /// Renders an administrator's kubeconfig, as text or in base64. It is used to create a read-only ServiceAccount in
-    /// the cluster, whose token goes into the PediaCluster. The kubeconfig itself is not stored.
+    /// the cluster, whose token goes into the PediaCluster. The kubeconfig itself is not stored. If it renders nothing,
+    /// the template's credential is used.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub admin_kube_config: String,
 }

@@ -52,8 +52,9 @@ pub trait Applications: Debug + Send + Sync {
 
 /// What has been delivered to one cluster.
 pub trait Inventory: Debug + Send + Sync {
-    /// `is_past` says that the object has been deleted or has changed since.
-    fn claim(&self, object: &MarkedObject, is_past: bool) -> Option<Claim>;
+    /// `is_past` says that the object has been deleted or has changed since. `at` asks for a time in the history, in
+    /// microseconds.
+    fn claim(&self, object: &MarkedObject, is_past: bool, at: Option<i64>) -> Option<Claim>;
 
     /// The applications that may have custom objects in the cluster.
     fn with_custom_objects(&self) -> Vec<&str>;

@@ -110,6 +110,30 @@ fn an_unsynchronized_owner_makes_the_answer_incomplete(member: &Member) {
     );
 }
 
+fn changes_stay_with_the_application_of_their_time(member: &Member) {
+    let (hub, changes) = (&member.hub, "find kind:pod --changed-since 1h");
+    expect(hub, &format!("{changes} app:shop"), 0, &["Changed", "shop-"]);
+    expect(hub, &format!("{changes} app:store"), 0, &["No changes"]);
+
+    // The release stays in the member, without an application.
+    let changes = "find kind:deployment name:*cache --changed-since 1h";
+    hub.kubectl()
+        .run("annotate subscription charts apps.tombolo.io/keep=true");
+    hub.kubectl().run("delete subscription charts --timeout=2m");
+    await_rows(
+        hub,
+        "kind:deployment name:*cache is:unmanaged --count-by kind",
+        &["Deployment 1"],
+    );
+    expect(
+        hub,
+        &format!("{changes} is:unmanaged"),
+        0,
+        &["No changes", "have no known application"],
+    );
+    expect(hub, &format!("{changes} app:\"<unknown>\""), 0, &["Changed"]);
+}
+
 fn dropped_data_is_retained(hub: &Up) {
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "web"},
@@ -151,6 +175,18 @@ fn objects_belong_to_the_application_that_delivered_them() {
     names_are_hidden_without_permission(&member.hub);
     an_unsynchronized_owner_makes_the_answer_incomplete(&member);
 
+    member
+        .kubectl
+        .run("-n web label pods,deployments --all reviewed=true");
+    for changes in ["kind:pod app:shop", "kind:deployment app:charts"] {
+        eventually(
+            &member.hub,
+            &format!("find {changes} label:reviewed --changed-since 1h"),
+            0,
+            &["Changed"],
+        );
+    }
+
     // The pod follows a move, though it does not change.
     deliver(&member.hub, "store", &[deployment("shop")]);
     member.hub.kubectl().run("delete subscription shop --timeout=2m");
@@ -161,6 +197,7 @@ fn objects_belong_to_the_application_that_delivered_them() {
         2,
         &["no application is called \"shop\""],
     );
+    changes_stay_with_the_application_of_their_time(&member);
     dropped_data_is_retained(&member.hub);
 
     // After a restart, only the history has the pod's owners.

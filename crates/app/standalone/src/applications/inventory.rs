@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use deletion::{ObjectId, marks};
-use distribution::render::base::base_name;
+use distribution::render::base::{base_name, subscription_name};
 use fleet_api::annotations::{APPLIED_HASH, LAST_APPLIED};
 use fleet_api::apps::{Description, HelmRelease};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
 use fleet_api::{labels, names, retention, teams};
 use helm_plan::spec::Target;
-use machinery::json::text;
 use machinery::{builtin, meta};
 use search::{Claim, Inventory, MarkedObject, Marks};
 use serde_json::Value;
@@ -68,6 +67,8 @@ pub(super) struct Holder {
     /// The Description's name, or the release as `NAMESPACE/NAME`.
     name: Option<String>,
     application: Arc<str>,
+    /// In microseconds. Nothing that happened before was its doing.
+    created_at: Option<i64>,
     /// It is being deleted, or has not claimed its release yet. It counts only if there is no other holder.
     is_tentative: bool,
     objects: Vec<Listed>,
@@ -85,6 +86,7 @@ impl Holder {
             // One without a Base sets up a Team.
             name: base_name(name).map(|_| name.to_owned()),
             application: application_of(description, name),
+            created_at: created_at(description),
             is_tentative: meta::is_deleting(description),
             objects: feeds.map(|it| [it.kind, it.name, it.namespace]).collect(),
             is_exhaustive: view.is_helm() || view.status().manifest_statuses().is_present(),
@@ -93,13 +95,8 @@ impl Holder {
 
     pub(super) fn from_release(release: &Value) -> Self {
         let (status, target) = (HelmRelease::view(release).status(), Target::claimed_by(release));
-        let parse = |entry| {
-            let [kind, namespace, name] = text(entry).splitn(3, '/').collect::<Vec<_>>()[..] else {
-                return None;
-            };
-            Some([kind, name, namespace].map(str::to_owned))
-        };
-        let objects = Vec::from_iter(status.objects().as_slice().iter().filter_map(parse));
+        let listed = |[kind, namespace, name]: [&str; 3]| [kind, name, namespace].map(str::to_owned);
+        let objects = Vec::from_iter(helm_plan::status::objects(release).map(listed));
         let description = meta::controller(release).map(|it| it.name).unwrap_or_default();
         Self {
             is_tentative: meta::is_deleting(release) || target.is_none(),
@@ -107,15 +104,16 @@ impl Holder {
                 .or_else(|| Target::from_release(release).ok())
                 .map(|it| format!("{}/{}", it.namespace, it.name)),
             application: application_of(release, &description),
+            created_at: created_at(release),
             is_exhaustive: !objects.is_empty() && status.phase() == Some("deployed"),
             objects,
         }
     }
 }
 
-/// Returns the name of a Description's Subscription, which the suffixes of its Base and of its kind follow.
-fn subscription_name(description: &str) -> Option<&str> {
-    Some(base_name(description)?.rsplit_once('-')?.0)
+fn created_at(object: &Value) -> Option<i64> {
+    let time: jiff::Timestamp = object["metadata"]["creationTimestamp"].as_str()?.parse().ok()?;
+    Some(time.as_microsecond())
 }
 
 /// Returns the application of a Description, or of an object that has its labels.
@@ -278,7 +276,7 @@ impl Member {
 }
 
 impl Inventory for Member {
-    fn claim(&self, object: &MarkedObject, is_past: bool) -> Option<Claim> {
+    fn claim(&self, object: &MarkedObject, is_past: bool, at: Option<i64>) -> Option<Claim> {
         let alone = |application: Arc<str>, is_retained| {
             Some(Claim::Delivered {
                 applications: vec![application],
@@ -306,13 +304,18 @@ impl Inventory for Member {
         } else {
             self.releases(object, is_past)
         };
+        let has_existed = |it: &&Holder| at.is_none() || it.created_at <= at;
+        holders.retain(has_existed);
         if let Some(name) = description.filter(|_| holders.is_empty()) {
             holders.extend(self.named(name));
-            // Applications share an object that is equal in both.
-            holders.extend(
+            // Applications share an object that is equal in both. One that its Description has lost has moved instead.
+            let listing = || {
                 self.listing(object)
-                    .filter(|it| !is_past && it.name.as_ref().is_some_and(|it| !it.contains('/'))),
-            );
+                    .filter(|it| it.name.as_ref().is_some_and(|it| !it.contains('/')))
+            };
+            if !is_past || listing().any(|it| it.name.as_deref() == Some(name)) {
+                holders.extend(listing().filter(has_existed));
+            }
         }
         if holders.iter().any(|it| !it.is_tentative) {
             holders.retain(|it| !it.is_tentative);
@@ -329,7 +332,8 @@ impl Inventory for Member {
             (Some(Some(name)), _) => alone(name.into(), !is_past),
             (Some(None), _) => Some(Claim::System),
             (None, Some(application)) => alone(application, true),
-            (None, None) if is_past && release.is_some() => Some(Claim::Unknown),
+            // An application may have handed the release back since, or another may have had it before.
+            (None, None) if (is_past || at.is_some()) && release.is_some() => Some(Claim::Unknown),
             // It is a copy, or somebody has upgraded or rolled back the release by hand.
             (None, None) if release.is_some_and(|it| self.may_have(it, object)) => Some(Claim::Unknown),
             (None, None) => self.is_needed(object).then_some(Claim::System),

@@ -77,12 +77,12 @@ pub(crate) async fn read<S: Session>(
     let on_row = |row: &dyn SqlRow| {
         let (stream, namespace) = (&streams[&row.integer(2)?], row.text(5)?);
         let ResourceStream { cluster, gvr } = &**stream;
-        let versions = [row.text(6)?, row.text(7)?];
+        let (versions, noticed_at) = ([row.text(6)?, row.text(7)?], row.integer(0)?);
         let matches = |json: &&str| {
             serde_json::from_str(json).is_ok_and(|object| {
                 residual_filters
                     .iter()
-                    .all(|it| it.matches(cluster, gvr, &object))
+                    .all(|it| it.matched_at(cluster, gvr, &object, noticed_at))
             })
         };
         let is_granted = (query.grants.as_ref())
@@ -96,7 +96,7 @@ pub(crate) async fn read<S: Session>(
             history.entries.push(HistoryEntry {
                 stream: Arc::clone(stream),
                 action: row.text(4)?.to_owned(),
-                noticed_at: row.integer(0)?,
+                noticed_at,
                 earliest_at: row.integer(3)?,
                 matched_before,
                 matches_after,
@@ -107,7 +107,7 @@ pub(crate) async fn read<S: Session>(
         examined += 1;
         bytes += versions[0].len() + versions[1].len();
         if examined == row_limit || history.entries.len() == limit || bytes >= MAX_PAGE_BYTES {
-            history.continue_token = Some(period.continue_token((row.integer(0)?, row.integer(1)?)));
+            history.continue_token = Some(period.continue_token((noticed_at, row.integer(1)?)));
         }
         Ok(history.continue_token.is_none())
     };

@@ -24,7 +24,7 @@ impl Deliveries for Table {
             .unwrap_or_default()
     }
 
-    fn of_object(&self, cluster: &str, object: &Value) -> Delivery {
+    fn of_object(&self, cluster: &str, object: &Value, _: Option<i64>) -> Delivery {
         let uid = delivery_uid(&gvr(object["kind"].as_str().unwrap()), object);
         let mut delivery = self.of_uid(cluster, &uid);
         delivery.is_unmanaged &= object["metadata"]["uid"] == uid;
@@ -137,7 +137,7 @@ pub(crate) async fn sql_agrees_with_the_deliveries(catalog: &dyn Catalog) {
         for fields in ["app", "cluster,app", "app,namespace", "app,name", "namespace"] {
             let query = bound(format!("q={terms}&countBy={fields}"));
             let values = |(cluster, _, object): &&(&str, &str, Value)| {
-                let applications = table.of_object(cluster, object).applications;
+                let applications = table.of_object(cluster, object, None).applications;
                 let values = |it: &Attribute| {
                     if *it == Attribute::App {
                         return Vec::from_iter(applications.iter().map(|it| String::from(&**it)));

@@ -118,7 +118,7 @@ pub(super) async fn get(
     let clusters = page.rows.iter().map(|row| &*row.stream.cluster);
     if let Some(deliveries) = request.shown_deliveries(clusters.collect(), None, coverage).await {
         for (row, item) in page.rows.iter().zip(&mut items) {
-            annotate(&*deliveries, &row.stream.cluster, item);
+            annotate(&*deliveries, &row.stream.cluster, item, None);
         }
     }
     let metadata = list_metadata(&page);

@@ -61,6 +61,9 @@ pub(super) async fn get(
         .await
         .map_err(storage_error)?;
     mark_history_gaps(request, period, &history, coverage);
+    coverage
+        .warnings
+        .extend(request.view.as_ref().and_then(|it| it.unknown_changes()));
     let clusters = history.entries.iter().map(|it| &*it.stream.cluster).collect();
     if let Some(deliveries) = request
         .shown_deliveries(clusters, Some(period.since), coverage)
@@ -69,7 +72,12 @@ pub(super) async fn get(
         for entry in &mut history.entries {
             if let Some(json) = entry.new.as_mut().or(entry.old.as_mut()) {
                 let mut object = item::parse(json)?;
-                annotate(&*deliveries, &entry.stream.cluster, &mut object);
+                annotate(
+                    &*deliveries,
+                    &entry.stream.cluster,
+                    &mut object,
+                    Some(entry.noticed_at),
+                );
                 *json = object.to_string().into();
             }
         }

@@ -89,6 +89,8 @@ struct SearchRequest {
     caller: Caller,
     visible_clusters: VisibleClusters,
     query: Query,
+    /// What the query is bound to, if it asks about applications.
+    view: Option<Arc<applications::View>>,
     /// The resource of the request's path, to whose version objects are converted.
     served_gvr: Option<Gvr>,
     /// The user's read permissions; the query's grants may be narrower.
@@ -381,6 +383,7 @@ impl Server {
             caller,
             visible_clusters,
             query,
+            view: None,
             served_gvr: Some(gvr.clone()),
             user_grants: None,
             accepted,
@@ -441,6 +444,7 @@ impl Server {
             caller,
             visible_clusters,
             query,
+            view: None,
             served_gvr,
             user_grants: None,
             accepted,

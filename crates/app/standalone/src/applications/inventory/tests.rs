@@ -5,7 +5,7 @@ use super::*;
 
 fn labelled(name: &str, subscription: &str) -> Value {
     let labels = json!({labels::SUBSCRIPTION_NAMESPACE: "team", labels::SUBSCRIPTION_NAME: subscription});
-    json!({"metadata": {"namespace": "clusternet-a", "name": name, "labels": labels}})
+    json!({"metadata": {"namespace": "clusternet-a", "name": name, "labels": labels, "creationTimestamp": "1970-01-01T00:00:01Z"}})
 }
 
 fn release(name: &str, application: &str, phase: &str, objects: &[&str]) -> Value {
@@ -69,7 +69,7 @@ fn installed(release: &str) -> Value {
     json!({"meta.helm.sh/release-name": release, "meta.helm.sh/release-namespace": "web"})
 }
 
-fn claim(member: &Member, object: &Value, is_past: bool) -> String {
+fn claim(member: &Member, object: &Value, is_past: bool, at: Option<i64>) -> String {
     let marked = MarkedObject {
         group: String::new(),
         kind: meta::kind(object).into(),
@@ -78,7 +78,7 @@ fn claim(member: &Member, object: &Value, is_past: bool) -> String {
         uid: meta::uid(object).into(),
         marks: read_marks(object),
     };
-    match member.claim(&marked, is_past) {
+    match member.claim(&marked, is_past, at) {
         Some(Claim::Delivered {
             applications,
             is_retained,
@@ -134,12 +134,31 @@ fn marks_count_as_far_as_the_hub_confirms_them() {
         ("defines none", object("CustomResourceDefinition//widgets.example.io", &[]), "", ""),
     ] {
         assert_eq!(
-            [false, true].map(|is_past| claim(&member(), &object, is_past)),
+            [false, true].map(|is_past| claim(&member(), &object, is_past, None)),
             [now, past],
             "{case}"
         );
     }
     for object in [one(MAP, applied(MAP, SHOP)), object("Namespace//clusternet-system", &[])] {
-        assert_eq!(claim(&Member::default(), &object, false), "Unknown");
+        assert_eq!(claim(&Member::default(), &object, false, None), "Unknown");
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_change_belongs_to_an_application_only_since_it_has_the_object() {
+    const SHARED: &str = "Service/used/shared";
+    let shared = applied(SHARED, "clusternet-a.twin-x7k2p-generic");
+    for (case, id, annotations, before, after) in [
+        ("taken over", "ConfigMap/web/listed", installed("cache"), "Unknown", "team/charts"),
+        ("handed back", "ConfigMap/web/listed", installed("of-flux"), "Unknown", "Unknown"),
+        ("a hook", "Job/web/hook", json!({}), "", "team/charts"),
+        ("its marks name it", SHARED, shared, "team/twin", "team/twin"),
+    ] {
+        for is_past in [false, true] {
+            let object = object(id, std::slice::from_ref(&annotations));
+            let claims = [999_999, 1_000_000].map(|at| claim(&member(), &object, is_past, Some(at)));
+            assert_eq!(claims, [before, after], "{case}");
+        }
     }
 }

@@ -51,6 +51,10 @@ impl Node {
         self.object.group.is_empty() && self.object.kind == kind
     }
 
+    fn is_same_version(&self, other: &Self) -> bool {
+        self.object == other.object && self.owner == other.owner
+    }
+
     /// The UID of a pod's controller, which alone decides its delivery.
     fn pod_controller(&self) -> Option<&str> {
         let controller = self.owner.as_ref().filter(|it| it.controller && self.is("Pod"));
@@ -73,11 +77,15 @@ struct Entry {
     deleted_at: Option<i64>,
 }
 
+/// The versions of objects that had other marks or another owner, by UID and by when they ended, in microseconds.
+type Earlier = BTreeMap<String, BTreeMap<i64, Arc<Node>>>;
+
 /// The objects by UID. It leaves out a pod whose controller it has, unless that pod owns something. Deleted objects
 /// stay for a while, for the pods that outlive them and for the history.
 #[derive(Debug, Default)]
 pub(super) struct Graph {
     entries: BTreeMap<String, Entry>,
+    earlier: Earlier,
     /// Unset after a change.
     resolved: Option<Arc<Resolved>>,
 }
@@ -95,6 +103,15 @@ impl Graph {
         } else if !self.is_implied(&node) || self.resolved.as_ref().is_some_and(|it| it.of_uid(uid).is_some())
         {
             self.insert(node, vec![version.to_owned()], None);
+        }
+    }
+
+    /// Notes a change, so that what the object owns keeps its application in the history before it.
+    pub(super) fn put_change(&mut self, old: Node, new: &Node, at: i64) {
+        if !old.is_same_version(new) {
+            let versions = self.earlier.entry(old.object.uid.clone()).or_default();
+            versions.insert(at, old.into());
+            self.resolved = None;
         }
     }
 
@@ -134,8 +151,12 @@ impl Graph {
         }
     }
 
-    /// Drops the objects that were deleted before a time.
+    /// Drops the objects that were deleted before a time, and the versions that ended before it.
     pub(super) fn expire(&mut self, before: i64) {
+        self.earlier.retain(|_, versions| {
+            *versions = versions.split_off(&before);
+            !versions.is_empty()
+        });
         let count = self.entries.len();
         self.entries
             .retain(|_, it| it.deleted_at.is_none_or(|at| at >= before));
@@ -183,7 +204,11 @@ impl Graph {
             self.entries.remove(&uid);
         }
         self.resolved
-            .insert(Arc::new(Resolved::new(&self.entries, inventory)))
+            .insert(Arc::new(Resolved::new(
+                &self.entries,
+                self.earlier.clone(),
+                inventory,
+            )))
             .clone()
     }
 }
@@ -200,7 +225,8 @@ pub(super) struct OwnerKind {
 pub(super) struct Resolved {
     pub(super) inventory: Option<Arc<dyn Inventory>>,
     /// By UID. An owner that is not stored has no node.
-    objects: BTreeMap<String, (Delivery, Option<Arc<Node>>)>,
+    objects: BTreeMap<String, (Delivery, Option<Version>)>,
+    earlier: Earlier,
     /// The UIDs of StatefulSets, by the namespace and stem of their claims.
     claim_owners: BTreeMap<(String, String), String>,
     pub(super) applications: BTreeSet<Arc<str>>,
@@ -208,9 +234,10 @@ pub(super) struct Resolved {
     pub(super) owner_kinds: BTreeMap<OwnerKind, bool>,
     /// Whether a live object has a [`Claim::Unknown`].
     pub(super) has_unknown_claim: bool,
-    /// When the last object with a [`Claim::Unknown`] was deleted.
-    pub(super) unknown_deleted_at: Option<i64>,
 }
+
+/// The last version of an object, and whether the object still exists.
+type Version = (Arc<Node>, bool);
 
 fn unknown() -> Delivery {
     Delivery {
@@ -220,9 +247,14 @@ fn unknown() -> Delivery {
 }
 
 impl Resolved {
-    fn new(entries: &BTreeMap<String, Entry>, inventory: Option<Arc<dyn Inventory>>) -> Self {
+    fn new(
+        entries: &BTreeMap<String, Entry>,
+        earlier: Earlier,
+        inventory: Option<Arc<dyn Inventory>>,
+    ) -> Self {
         let mut resolved = Self {
             inventory,
+            earlier,
             ..Self::default()
         };
         // A claim that outlives its StatefulSet is left behind.
@@ -234,6 +266,9 @@ impl Resolved {
         for entry in entries.values() {
             resolved.add(entries, entry, 0);
         }
+        let earlier = resolved.earlier.values().flatten();
+        let earlier = Vec::from_iter(earlier.map(|(until, node)| resolved.of_node(node, Some(until - 1))));
+        (resolved.applications).extend(earlier.iter().flat_map(|it| it.applications.iter().cloned()));
         resolved
     }
 
@@ -243,11 +278,8 @@ impl Resolved {
         if depth > MAX_DEPTH || self.objects.contains_key(&node.object.uid) {
             return;
         }
-        let claim = self.claim(node, !is_live);
-        if claim == Some(Claim::Unknown) {
-            self.has_unknown_claim |= is_live;
-            self.unknown_deleted_at = self.unknown_deleted_at.max(entry.deleted_at);
-        }
+        let claim = self.claim(node, !is_live, None);
+        self.has_unknown_claim |= is_live && claim == Some(Claim::Unknown);
         if let Some(uid) = self
             .owner_uid(node)
             .filter(|_| claim.is_none())
@@ -267,18 +299,18 @@ impl Resolved {
                 *self.owner_kinds.entry(kind).or_default() |= owner.is_none_or(|it| it.deleted_at.is_some());
             }
         }
-        let delivery = self.delivery(node, claim);
+        let delivery = self.delivery(node, claim, |owner| self.of_uid(owner).cloned());
         self.applications.extend(delivery.applications.iter().cloned());
         self.objects
-            .insert(node.object.uid.clone(), (delivery, Some(node.clone())));
+            .insert(node.object.uid.clone(), (delivery, Some((node.clone(), is_live))));
     }
 
-    fn claim(&self, node: &Node, is_past: bool) -> Option<Claim> {
+    fn claim(&self, node: &Node, is_past: bool, at: Option<i64>) -> Option<Claim> {
         let inventory = self
             .inventory
             .as_ref()
             .filter(|_| node.pod_controller().is_none());
-        inventory?.claim(&node.object, is_past)
+        inventory?.claim(&node.object, is_past, at)
     }
 
     /// A Node's static pods and Lease belong to no application, also if Nodes are not stored.
@@ -297,7 +329,12 @@ impl Resolved {
     }
 
     /// An object's own claim wins over that of its owner.
-    fn delivery(&self, node: &Node, claim: Option<Claim>) -> Delivery {
+    fn delivery(
+        &self,
+        node: &Node,
+        claim: Option<Claim>,
+        of_owner: impl FnOnce(&str) -> Option<Delivery>,
+    ) -> Delivery {
         match (claim, self.owner_uid(node)) {
             (
                 Some(Claim::Delivered {
@@ -314,7 +351,7 @@ impl Resolved {
             (Some(Claim::Unknown), _) => unknown(),
             (None, Some(owner)) => Delivery {
                 is_unmanaged: false,
-                ..self.of_uid(owner).cloned().unwrap_or_else(unknown)
+                ..of_owner(owner).unwrap_or_else(unknown)
             },
             (None, None) => Delivery {
                 is_unmanaged: node.owner.is_none() && !node.is_system,
@@ -327,14 +364,23 @@ impl Resolved {
         self.objects.get(uid).map(|it| &it.0)
     }
 
-    /// Returns the delivery of any version of an object.
-    pub(super) fn of_node(&self, node: &Node) -> Delivery {
-        match self.objects.get(&node.object.uid) {
-            Some((delivery, Some(stored))) if stored.object == node.object && stored.owner == node.owner => {
-                delivery.clone()
-            }
-            Some(_) | None => self.delivery(node, self.claim(node, true)),
-        }
+    /// Returns the delivery of any version of an object: now, or `at` a time in the history.
+    pub(super) fn of_node(&self, node: &Node, at: Option<i64>) -> Delivery {
+        self.of_version(node, at, 0)
+    }
+
+    fn of_version(&self, node: &Node, at: Option<i64>, depth: usize) -> Delivery {
+        let last = |uid: &str| self.objects.get(uid)?.1.as_ref();
+        let is_current =
+            last(&node.object.uid).is_some_and(|(it, is_live)| *is_live && it.is_same_version(node));
+        self.delivery(node, self.claim(node, !is_current, at), |uid| {
+            let Some(time) = at.filter(|_| depth < MAX_DEPTH) else {
+                return self.of_uid(uid).cloned();
+            };
+            let earlier = self.earlier.get(uid).and_then(|it| it.range(time + 1..).next());
+            let owner = earlier.map(|it| it.1).or(last(uid).map(|it| &it.0))?;
+            Some(self.of_version(owner, at, depth + 1))
+        })
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Delivery)> {

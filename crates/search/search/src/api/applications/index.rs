@@ -18,13 +18,15 @@ use crate::api::list::PAGE_SIZE;
 
 /// How long a deleted object stays, and what was read from the history after its last use, in microseconds.
 const KEEP_MICROS: i64 = 10 * 60 * 1_000_000;
+/// How long after a change is noticed it may still be on its way to the history.
+const LATE_MICROS: i64 = 60 * 1_000_000;
 
 struct Loaded {
     graph: Graph,
     /// The resources that the graph has objects of.
     resources: BTreeSet<Gvr>,
-    /// The graph has the owners that were deleted since this time.
-    deleted_since: i64,
+    /// The graph has the deleted owners and the earlier versions from this time until `history_read_at`.
+    history_since: i64,
     /// When a query last asked for the history.
     history_read_at: i64,
 }
@@ -94,7 +96,7 @@ impl Index {
         for cluster in self.clusters.values_mut() {
             let recent = now - KEEP_MICROS;
             let before = if cluster.history_read_at < recent {
-                cluster.deleted_since = cluster.deleted_since.max(recent);
+                cluster.history_since = i64::MAX;
                 recent
             } else {
                 history_start.min(recent)
@@ -122,7 +124,7 @@ impl Index {
         }
     }
 
-    /// Returns the deliveries of a cluster. With `since`, they include the owners that were deleted since then. Call
+    /// Returns the deliveries of a cluster. With `since`, they include the owners as they were since then. Call
     /// [`Index::catch_up`] first: a graph that is read now may be ahead of the journal, but never behind it.
     pub(super) async fn resolve(
         &mut self,
@@ -145,18 +147,21 @@ impl Index {
                 Loaded {
                     graph,
                     resources,
-                    deleted_since: now,
+                    history_since: i64::MAX,
                     history_read_at: 0,
                 },
             );
         }
         let cluster = self.clusters.get_mut(name).expect("it was inserted above");
         if let Some(since) = since {
-            if since < cluster.deleted_since {
-                reader.add_deleted(&mut cluster.graph, since).await?;
-                cluster.deleted_since = since;
-            }
-            cluster.history_read_at = now;
+            // The journal has no times, so the changes since the last query are read too.
+            let unread = if since < cluster.history_since {
+                since
+            } else {
+                cluster.history_read_at - LATE_MICROS
+            };
+            reader.add_history(&mut cluster.graph, unread).await?;
+            (cluster.history_since, cluster.history_read_at) = (cluster.history_since.min(since), now);
         }
         reader.add_owning_pods(&mut cluster.graph).await?;
         let inventory = self
@@ -241,7 +246,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    async fn add_deleted(&self, graph: &mut Graph, since: i64) -> Result<(), Error> {
+    async fn add_history(&self, graph: &mut Graph, since: i64) -> Result<(), Error> {
         let query = self.query(!Filter::from(Test::Resource(vec![ResourceFilter::from(&pods())])));
         let mut period = Period {
             since,
@@ -251,9 +256,14 @@ impl Reader<'_> {
         };
         loop {
             let history = self.catalog.history(&query, &period).await?;
-            for entry in history.entries.iter().filter(|it| it.action != "Changed") {
-                if let Some(old) = &entry.old {
-                    graph.put_deleted(self.node(&entry.stream.gvr, old), entry.noticed_at);
+            for entry in &history.entries {
+                let node = |json: &Option<Bytes>| Some(self.node(&entry.stream.gvr, json.as_ref()?));
+                match (node(&entry.old), node(&entry.new)) {
+                    (Some(old), Some(new)) if old.object.uid == new.object.uid => {
+                        graph.put_change(old, &new, entry.noticed_at);
+                    }
+                    (Some(old), _) => graph.put_deleted(old, entry.noticed_at),
+                    (None, _) => {}
                 }
             }
             let Some(token) = history.continue_token else {

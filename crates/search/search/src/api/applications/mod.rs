@@ -18,7 +18,7 @@ use query::{
 use serde_json::Value;
 
 pub(super) use self::index::Index;
-use self::view::View;
+pub(super) use self::view::View;
 use super::access::CONCURRENCY;
 use super::clusters::Cluster;
 use super::coverage::Coverage;
@@ -74,14 +74,7 @@ impl SearchRequest {
             Err(error) if query.format == Format::Prometheus => self.query.warnings.push(error.message),
             result => result?,
         }
-        let forgotten = view
-            .clusters
-            .iter()
-            .find(|(_, it)| since.is_some_and(|since| it.unknown_deleted_at >= Some(since)));
-        coverage.warnings.extend(forgotten.map(|(name, _)| {
-            format!("{name} has removed a Helm release in this period; its objects are under app:\"{UNKNOWN_APPLICATION}\"")
-        }));
-        self.query.bind(&(Arc::new(view) as _));
+        self.query.bind(&(self.view.insert(Arc::new(view)).clone() as _));
         Ok(())
     }
 
@@ -148,6 +141,7 @@ impl SearchRequest {
                 clusters: resolved,
                 applications,
                 hidden,
+                ..View::default()
             },
             readable,
         ))
@@ -206,8 +200,8 @@ fn check_names<'a>(
 }
 
 /// Sets an object's [`APPLICATION_ANNOTATION`], or removes one that it has brought from its cluster.
-pub(super) fn annotate(deliveries: &dyn Deliveries, cluster: &str, object: &mut Value) {
-    match &*deliveries.of_object(cluster, object).applications.join(",") {
+pub(super) fn annotate(deliveries: &dyn Deliveries, cluster: &str, object: &mut Value, at: Option<i64>) {
+    match &*deliveries.of_object(cluster, object, at).applications.join(",") {
         "" => drop(meta::ensure_annotations(object).remove(APPLICATION_ANNOTATION)),
         names => drop(meta::set_annotation(object, APPLICATION_ANNOTATION, names)),
     }

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use clock::MutexExt as _;
 use machinery::builtin;
 use query::{
     Deliveries, Delivery, DeliveryTerm, FieldPath, HIDDEN_APPLICATION, Pattern, Query, UNKNOWN_APPLICATION,
@@ -17,14 +18,26 @@ use crate::api::coverage::{sync_advice, sync_advice_for_kind};
 use crate::sync::select::qualified_name;
 
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(in crate::api) struct View {
     pub(super) clusters: BTreeMap<String, Arc<Resolved>>,
     pub(super) applications: Option<Arc<dyn Applications>>,
     /// The applications that the user may not read.
     pub(super) hidden: BTreeSet<Arc<str>>,
+    /// The clusters in which a change was asked about whose application is unknown.
+    pub(super) with_unknown_changes: Mutex<BTreeSet<String>>,
 }
 
 impl View {
+    /// Returns a warning if the history that has been read may lack changes of an application.
+    pub(in crate::api) fn unknown_changes(&self) -> Option<String> {
+        let clusters = self.with_unknown_changes.locked();
+        Some(format!(
+            "some changes in {} have no known application, because no application has had their Helm release ever since, \
+             or their owner is not stored: see app:\"{UNKNOWN_APPLICATION}\"",
+            clusters.first()?
+        ))
+    }
+
     fn redacted<'a>(&self, delivery: &'a Delivery) -> Cow<'a, Delivery> {
         let is_hidden = |it: &Arc<str>| self.hidden.contains(it);
         if !delivery.applications.iter().any(is_hidden) {
@@ -47,10 +60,22 @@ impl Deliveries for View {
             .unwrap_or_default()
     }
 
-    fn of_object(&self, cluster: &str, object: &Value) -> Delivery {
-        let of_node = |it: &Arc<Resolved>| it.of_node(&Node::new(object, self.applications.as_deref()));
-        self.redacted(&self.clusters.get(cluster).map(of_node).unwrap_or_default())
-            .into_owned()
+    fn of_object(&self, cluster: &str, object: &Value, at: Option<i64>) -> Delivery {
+        let node = Node::new(object, self.applications.as_deref());
+        let delivery = self
+            .clusters
+            .get(cluster)
+            .map(|it| it.of_node(&node, at))
+            .unwrap_or_default();
+        if at.is_some()
+            && delivery
+                .applications
+                .iter()
+                .any(|it| &**it == UNKNOWN_APPLICATION)
+        {
+            self.with_unknown_changes.locked().insert(cluster.to_owned());
+        }
+        self.redacted(&delivery).into_owned()
     }
 
     fn clusters(&self) -> Vec<&str> {

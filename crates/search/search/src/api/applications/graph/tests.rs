@@ -8,7 +8,7 @@ use super::*;
 struct Marked;
 
 impl Inventory for Marked {
-    fn claim(&self, object: &MarkedObject, _: bool) -> Option<Claim> {
+    fn claim(&self, object: &MarkedObject, _: bool, _: Option<i64>) -> Option<Claim> {
         object.marks.first().map(|(_, name)| Claim::Delivered {
             applications: vec![name.as_str().into()],
             is_retained: name == "old",
@@ -41,7 +41,7 @@ fn node(text: &str) -> Node {
 }
 
 fn describe(resolved: &Resolved, text: &str) -> String {
-    let delivery = resolved.of_node(&node(text));
+    let delivery = resolved.of_node(&node(text), None);
     let flags = [
         (delivery.is_retained, " retained"),
         (delivery.is_unmanaged, "unmanaged"),
@@ -133,4 +133,25 @@ fn pods_follow_their_owner_until_its_deletion_expires() {
     assert_eq!(describe(&resolve(&mut graph, &[]), pod), "store");
     graph.expire(11);
     assert_eq!(describe(&resolve(&mut graph, &[]), pod), "<unknown>");
+}
+
+#[test]
+fn a_change_belongs_to_the_application_that_its_owner_had_at_the_time() {
+    let mut graph = Graph::default();
+    let versions = [
+        "Deployment/web",
+        "Deployment/web@shop",
+        "Deployment/web@store",
+        "Deployment/web",
+    ];
+    for (pair, at) in versions.windows(2).zip([10, 20, 30]) {
+        graph.put_change(node(pair[0]), &node(pair[1]), at);
+    }
+    graph.put(node(versions[3]), "v1");
+    graph.put(node("ReplicaSet/web-1<Deployment/web"), "v1");
+    let (resolved, pod) = (resolve(&mut graph, &[]), node("Pod/a<ReplicaSet/web-1"));
+    let applications = [9, 10, 19, 20, 30].map(|at| resolved.of_node(&pod, Some(at)).applications.join(","));
+    assert_eq!(applications, ["", "shop", "shop", "store", ""]);
+    graph.expire(31);
+    assert!(graph.earlier.is_empty());
 }
