@@ -82,11 +82,63 @@ struct Shared<K> {
     changed: Notify,
 }
 
+/// Items in groups that take turns. Each group is first in, first out.
+struct RoundRobin<K> {
+    group_of: fn(&K) -> String,
+    /// None is empty.
+    groups: BTreeMap<String, VecDeque<K>>,
+    /// The keys of `groups`, the next one first.
+    turns: VecDeque<String>,
+}
+
+impl<K> RoundRobin<K> {
+    fn new() -> Self {
+        Self {
+            group_of: |_| String::new(),
+            groups: BTreeMap::new(),
+            turns: VecDeque::new(),
+        }
+    }
+
+    fn push_back(&mut self, item: K) {
+        let group = self.groups.entry((self.group_of)(&item));
+        let items = group.or_insert_with_key(|name| {
+            self.turns.push_back(name.clone());
+            VecDeque::new()
+        });
+        items.push_back(item);
+    }
+
+    fn pop_front(&mut self) -> Option<K> {
+        let name = self.turns.pop_front()?;
+        let items = self.groups.get_mut(&name)?;
+        let item = items.pop_front();
+        if items.is_empty() {
+            self.groups.remove(&name);
+        } else {
+            self.turns.push_back(name);
+        }
+        item
+    }
+
+    fn retain(&mut self, keep: impl Fn(&K) -> bool) {
+        self.groups.retain(|_, items| {
+            items.retain(&keep);
+            !items.is_empty()
+        });
+        self.turns.retain(|it| self.groups.contains_key(it));
+    }
+
+    fn is_empty(&self) -> bool {
+        self.turns.is_empty()
+    }
+}
+
 struct State<K> {
-    /// Waiting for a worker, in order.
-    ready: VecDeque<K>,
+    /// Waiting for a worker.
+    ready: RoundRobin<K>,
     /// Items with a lower priority than those in `ready`.
-    backlog: VecDeque<K>,
+    backlog: RoundRobin<K>,
     in_backlog: BTreeSet<K>,
     /// The number of items taken so far.
     taken_count: u64,
@@ -198,8 +250,8 @@ impl<K: Ord + Clone> Queue<K> {
             shared: Arc::new(Shared {
                 options,
                 state: Mutex::new(State {
-                    ready: VecDeque::new(),
-                    backlog: VecDeque::new(),
+                    ready: RoundRobin::new(),
+                    backlog: RoundRobin::new(),
                     in_backlog: BTreeSet::new(),
                     taken_count: 0,
                     dirty: BTreeMap::new(),
@@ -214,6 +266,16 @@ impl<K: Ord + Clone> Queue<K> {
                 changed: Notify::new(),
             }),
         }
+    }
+
+    /// Has the groups that `group_of` names take turns, so that an item waits for at most one item of each other group.
+    /// By default, all items are one group.
+    #[must_use]
+    pub fn with_groups(self, group_of: fn(&K) -> String) -> Self {
+        let mut state = self.state();
+        (state.ready.group_of, state.backlog.group_of) = (group_of, group_of);
+        drop(state);
+        self
     }
 
     fn state(&self) -> MutexGuard<'_, State<K>> {
@@ -290,11 +352,11 @@ impl<K: Ord + Clone> Queue<K> {
 
     /// Returns the number of items ready for a worker.
     pub fn len(&self) -> usize {
-        self.state().ready.len()
+        self.state().ready.groups.values().map(VecDeque::len).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.state().ready.is_empty()
     }
 
     /// Returns whether no item is ready, delayed or being processed.
@@ -435,6 +497,29 @@ mod tests {
                 assert_eq!(queue.get().await.inspect(|it| queue.done(it)), Some(expected));
             }
             assert!(queue.is_idle());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn groups_take_turns_however_their_items_are_added() {
+        let ways: [fn(&Queue<u32>, u32); 4] = [
+            Queue::add,
+            Queue::add_to_backlog,
+            |queue, it| queue.add_after(it, Duration::from_secs(1)),
+            |queue, it| {
+                queue.add(it);
+                queue.defer([it]);
+            },
+        ];
+        for add in ways {
+            let queue = Queue::default().with_groups(|it: &u32| (it / 100).to_string());
+            (0..100).chain([100, 101, 200]).for_each(|it| add(&queue, it));
+            let mut order = Vec::new();
+            while !queue.is_idle() {
+                order.extend(queue.get().await.inspect(|it| queue.done(it)));
+            }
+            let expected = [0, 100, 200, 1, 101].into_iter().chain(2..100);
+            assert_eq!(order, Vec::from_iter(expected));
         }
     }
 

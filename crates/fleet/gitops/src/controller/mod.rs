@@ -56,6 +56,18 @@ pub(crate) enum Job {
     RevokeReady(ObjectKey),
 }
 
+impl Job {
+    /// Sources take turns in the queue. A root and its applications, whose names start with `ROOT.`, count as one.
+    fn group(&self) -> String {
+        let (Self::Reconcile(key) | Self::Resync(key) | Self::Debounce(key) | Self::RevokeReady(key)) = self;
+        format!(
+            "{}/{}",
+            key.namespace,
+            key.name.split('.').next().unwrap_or_default()
+        )
+    }
+}
+
 /// What Sources are looked up by.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SourceKey {
@@ -199,7 +211,7 @@ impl Reconciler {
             local: config.local.clone(),
             cloud_identity: config.cloud_identity.clone(),
             backend: Arc::clone(&config.backend),
-            queue: context.queue("source", retries),
+            queue: context.queue("source", retries).with_groups(Job::group),
             report_queue: context.queue("source-report", retries),
             source_index: Index::with_values(&sources, keys, |it| Arc::new(SourceInfo::new(it))),
             informers: Arc::new(Informers::new(sources.clone(), informer)),
@@ -263,5 +275,33 @@ impl Reconciler {
             objects: Arc::default(),
         });
         Ok(Application::new(&hub, source))
+    }
+}
+
+#[tokio::test]
+async fn a_source_waits_for_one_job_of_a_large_root() {
+    let job = |namespace: &str, name: &str| Job::Reconcile(ObjectKey::new(namespace, name));
+    for other in [
+        job("default", "small"),
+        job("default", "other.web"),
+        job("team", "big.web"),
+    ] {
+        let queue = Queue::default().with_groups(Job::group);
+        queue.add(job("default", "big"));
+        for index in 0..1_000 {
+            let (namespace, name) = (
+                format!("n{}", index % 10),
+                "a".repeat(index % 80) + &index.to_string(),
+            );
+            let key = ObjectKey::new(
+                "default",
+                fleet_api::roots::application_name("big", &namespace, &name),
+            );
+            queue.add(Job::RevokeReady(key.clone()));
+            queue.add(Job::Reconcile(key));
+        }
+        queue.add(other.clone());
+        queue.get().await;
+        assert_eq!(queue.get().await, Some(other));
     }
 }
