@@ -53,7 +53,8 @@ pub fn demo_repository(data_dir: &Path) -> PathBuf {
     std::path::absolute(data_dir).unwrap_or_default().join(DIRECTORY)
 }
 
-/// Works without the user's Git configuration, which may ask for a signature or run hooks.
+/// Works without the user's Git configuration, which may ask for a signature or run hooks. The repository has
+/// its own identity, so that a user who has none can commit to it.
 fn create_repository(path: &Path, rollout: Option<&str>) -> io::Result<()> {
     let draft = tempfile::tempdir_in(path.parent().unwrap_or(path))?;
     if let Some(rollout) = rollout {
@@ -61,8 +62,10 @@ fn create_repository(path: &Path, rollout: Option<&str>) -> io::Result<()> {
     } else {
         fs::write(draft.path().join("baseline.yaml"), PRODUCTION)?;
     }
-    let steps: [&[&str]; 3] = [
+    let steps: [&[&str]; 5] = [
         &["init", "--initial-branch=main"],
+        &["config", "user.name", "Tombolo demo"],
+        &["config", "user.email", "demo@example.com"],
         &["add", "."],
         &["commit", "-m", "Add the baseline"],
     ];
@@ -71,12 +74,6 @@ fn create_repository(path: &Path, rollout: Option<&str>) -> io::Result<()> {
         git.env_clear()
             .envs(std::env::var_os("PATH").map(|it| ("PATH", it)));
         git.env("GIT_CONFIG_NOSYSTEM", "1").current_dir(draft.path());
-        git.args([
-            "-c",
-            "user.name=Tombolo demo",
-            "-c",
-            "user.email=demo@example.com",
-        ]);
         let output = git.args(arguments).output()?;
         if !output.status.success() {
             return Err(io::Error::other(

@@ -20,6 +20,9 @@ fn the_demo_goes_from_staging_to_production() {
         return;
     };
     let terminal = &mut super::open(&site);
+    // A new user may have no Git identity, and Git must not guess one from the host.
+    terminal
+        .run("rm ~/.gitconfig; git config --global user.useConfigOnly true; export GIT_CONFIG_NOSYSTEM=1");
     terminal.follow(
         "README.md",
         "## From staging to production",
