@@ -60,6 +60,7 @@ pub struct Finding {
     places: Vec<Place>,
     pub cause: String,
     pub remedy: Option<Remedy>,
+    is_permanent: bool,
 }
 
 impl From<String> for Finding {
@@ -68,6 +69,7 @@ impl From<String> for Finding {
             places: Vec::new(),
             cause,
             remedy: None,
+            is_permanent: false,
         }
     }
 }
@@ -228,6 +230,11 @@ impl Findings {
         if self.is_empty() { Ok(()) } else { Err(self) }
     }
 
+    /// Returns whether all are [permanent](Describe::permanent).
+    pub fn are_permanent(&self) -> bool {
+        self.iter().all(|it| it.is_permanent)
+    }
+
     /// Returns the prefixes that they ask to allow.
     pub fn remotes(&self) -> BTreeSet<&str> {
         let prefixes = self.iter().filter_map(|it| match it.remedy.as_ref()? {
@@ -278,6 +285,14 @@ pub trait Describe: Sized {
     /// For a place that is no file, object or field.
     fn within(self, place: impl Display) -> Self::Output {
         self.edit(|it| it.inside(Place::Other(place.to_string())))
+    }
+
+    /// Marks it as following from the content of files alone, so that a retry is useless.
+    fn permanent(self) -> Self::Output {
+        self.edit(|it| Finding {
+            is_permanent: true,
+            ..it
+        })
     }
 
     /// Replaces an earlier advice, which was given with less knowledge. A flag or command stays.

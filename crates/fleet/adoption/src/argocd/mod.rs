@@ -24,7 +24,7 @@ use serde_json::Value;
 pub use self::cluster_secret::{ClusterSecret, SECRET_TYPE};
 pub use self::instance::{Cluster, Instance};
 pub use self::project::allows_repository;
-pub use self::walk::{Translation, Translator};
+pub use self::walk::{MAX_DEFINITIONS, Translation, Translator};
 use crate::Finding;
 
 const APPLICATION: &str = "Application";

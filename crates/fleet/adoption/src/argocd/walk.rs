@@ -22,11 +22,12 @@ use crate::parents::{Record, build_top};
 use crate::request::{clean, normalize};
 use crate::scope::{Memo, Scope, Stop};
 use crate::{
-    Application, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner, Object, Part, Tree,
-    fields,
+    Application, DefinitionLimit, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner,
+    Object, Part, Tree, fields,
 };
 
-const MAX_APPLICATIONS: usize = 4 * MAX_RESULTS;
+/// The limit on one root.
+pub const MAX_DEFINITIONS: usize = 4 * MAX_RESULTS;
 
 /// Translates the instances of one root. It remembers its results, so a commit costs what it changes.
 #[derive(Debug, Default)]
@@ -70,6 +71,7 @@ struct Walk<'a> {
     /// Whether the Application of the root's path is not in Git, and so has the Source `ROOT.root`.
     is_top_assumed: bool,
     queue: Vec<Found>,
+    limit: &'a mut DefinitionLimit,
     result: Translation,
 }
 
@@ -97,7 +99,8 @@ fn first(root: &Value, instance: &Instance) -> Value {
 }
 
 impl Translator {
-    /// The result is final if `inputs` had every build. `reference` is the branch or tag of the root's commit.
+    /// The result is final if `inputs` had every build and `limit` is not exceeded. `reference` is the branch or tag of the
+    /// root's commit.
     ///
     /// # Errors
     /// Why no application is known.
@@ -107,6 +110,7 @@ impl Translator {
         reference: &str,
         instance: &Instance,
         inputs: &dyn Inputs,
+        limit: &mut DefinitionLimit,
     ) -> Result<Translation, Findings> {
         let mut walk = Walk {
             translator: self,
@@ -120,6 +124,7 @@ impl Translator {
             ambiguous: BTreeSet::new(),
             is_top_assumed: false,
             queue: Vec::new(),
+            limit,
             result: Translation::default(),
         };
         let assumed = Object::from(first(root, instance));
@@ -150,6 +155,7 @@ impl Translator {
             walk.projects = projects;
             walk.run(top);
         }
+        walk.limit.check()?;
         walk.yield_root_path();
         walk.result
             .trees
@@ -313,13 +319,11 @@ impl<'a> Walk<'a> {
         let key = (meta::kind(&definition).to_owned(), Id::of(&definition));
         found.1.is_excluded |= crate::is_excluded(self.scope.root, &found.0, &definition);
         let refusal = match self.result.definitions.get(&key) {
+            _ if self.limit.is_exceeded() => return,
             Some(known) if known["spec"] == definition["spec"] => return,
             Some(_) => Some("it is also defined with another spec".to_owned()),
             None if found.1.ancestors.len() >= MAX_DEPTH => {
                 Some(format!("definitions are nested more than {MAX_DEPTH} deep"))
-            }
-            None if self.result.definitions.len() + self.queue.len() > MAX_APPLICATIONS => {
-                Some(format!("there are more than {MAX_APPLICATIONS} definitions"))
             }
             None => None,
         };
@@ -327,6 +331,8 @@ impl<'a> Walk<'a> {
         let mut problems = refusal.map_or_else(|| fields::check(&definition), Findings::from);
         if definition["spec"]["project"] != "" || !found.1.ancestors.is_empty() {
             self.result.definitions.entry(key).or_insert(definition.clone());
+            self.limit
+                .add(&definition, self.result.definitions.len() + self.queue.len());
         }
         let result = match meta::kind(&definition) {
             _ if !problems.is_empty() => Ok(()),

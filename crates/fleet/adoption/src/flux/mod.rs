@@ -19,8 +19,8 @@ mod walk;
 use machinery::{meta, resource};
 use serde_json::Value;
 
-pub use self::walk::Translator;
 pub(crate) use self::walk::is_suspended;
+pub use self::walk::{MAX_DEFINITIONS, Translator};
 use crate::fields;
 
 pub const KUSTOMIZATION: &str = "Kustomization";

@@ -21,12 +21,12 @@ use super::{KUSTOMIZATION, context, fields, group, installation, is_definition, 
 use crate::application::MAX_DEPTH;
 use crate::scope::{Memo, Scope, Stop};
 use crate::{
-    Application, Built, Content, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner,
-    Lookups, Object, Part, Tree,
+    Application, Built, Content, DefinitionLimit, Describe as _, Finding, Findings, Fingerprint, Id, Inputs,
+    Interner, Lookups, Object, Part, Tree,
 };
 
-/// The limit on one directory.
-const MAX_DEFINITIONS: usize = 20_000;
+/// The limit on one root.
+pub const MAX_DEFINITIONS: usize = 20_000;
 
 /// Translates the directories of one root. It remembers its results, so a commit costs what it changes.
 #[derive(Debug, Default)]
@@ -64,6 +64,7 @@ struct Walk<'a> {
     tree: Tree,
     queue: Vec<Found>,
     count: usize,
+    limit: &'a mut DefinitionLimit,
 }
 
 fn has_path(definition: &Value, directory: &str) -> bool {
@@ -137,8 +138,8 @@ fn first(built: &Built, directory: &str) -> Result<Found, Finding> {
 }
 
 impl Translator {
-    /// Returns the applications of a directory. They are final if `inputs` had every build. `reference` is the branch or tag of
-    /// the root's commit.
+    /// Returns the applications of a directory. They are final if `inputs` had every build and `limit` is not exceeded.
+    /// `reference` is the branch or tag of the root's commit.
     ///
     /// # Errors
     /// Why none of them is known.
@@ -148,6 +149,7 @@ impl Translator {
         reference: &str,
         directory: &str,
         inputs: &dyn Inputs,
+        limit: &mut DefinitionLimit,
     ) -> Result<Tree, Findings> {
         let scope = Scope::new(root, reference, inputs, &|_, _| None);
         let built = crate::parents::build_top(&scope, None, |it| kustomization::bootstrap(directory, it))
@@ -173,10 +175,12 @@ impl Translator {
             tree: Tree::new(),
             queue: vec![first(&built, directory)?],
             count: 0,
+            limit,
         };
         walk.inventory
             .add(&inventory::entries(built.objects.iter()), None, "");
         walk.add_kustomizations();
+        walk.limit.check()?;
         let releases = walk.add_releases();
         walk.check_flags()?;
         Ok(walk.finish(&releases))
@@ -233,6 +237,9 @@ impl Walk<'_> {
         loop {
             let (count, mut missing) = (self.tree.len(), Vec::new());
             for found in std::mem::take(&mut self.queue) {
+                if self.limit.is_exceeded() {
+                    return;
+                }
                 match self.build(&found, None) {
                     Err(Stop::Missing(problem)) => missing.push((found, problem)),
                     result => {
@@ -338,7 +345,7 @@ impl Walk<'_> {
         let is_pending = matches!(built, Err(Stop::Pending));
         let built = built
             .map_err(Stop::findings)
-            .and_then(|it| Ok(self.check_children(&application, &it.part).map(|()| it)?));
+            .and_then(|it| Ok(Self::check_children(&application, &it.part).map(|()| it)?));
         let built = problems.record(built);
         application.hold(problems);
         let creator = account(&found.definition, &self.flags);
@@ -356,6 +363,11 @@ impl Walk<'_> {
         } else if !is_pending && !application.is_excluded {
             applied = self.build(&found, Some((&name, current.clone()))).ok();
         }
+        let definitions = current.iter().chain(&applied).map(|it| &it.part.definitions);
+        self.count += definitions.clone().map(Vec::len).max().unwrap_or_default();
+        definitions
+            .flatten()
+            .for_each(|it| self.limit.add(&it.0, self.count));
         if let Some(manifests) = applied.as_ref().or(current.as_ref()) {
             if found.parent.is_none() {
                 self.inventory = Inventory::default();
@@ -363,7 +375,6 @@ impl Walk<'_> {
             if application.is_read || applied.is_some() {
                 self.inventory.add(&manifests.entries, creator.as_ref(), &name);
             }
-            self.count += manifests.part.definitions.len();
             let children = manifests
                 .children()
                 .filter(|it| found.parent.is_some() || !is_same(&it.0, &found.definition));
@@ -378,7 +389,7 @@ impl Walk<'_> {
         self.tree.insert(name, application);
     }
 
-    fn check_children(&self, application: &Application, part: &Part) -> Result<(), Finding> {
+    fn check_children(application: &Application, part: &Part) -> Result<(), Finding> {
         let path = text(&application.definition["spec"]["path"]);
         let mut itself = part
             .definitions
@@ -394,8 +405,6 @@ impl Walk<'_> {
             .at("spec.path"))
         } else if application.ancestors.len() >= MAX_DEPTH {
             Err(format!("Kustomizations are nested more than {MAX_DEPTH} deep").into())
-        } else if self.count + part.definitions.len() > MAX_DEFINITIONS {
-            Err(format!("the root's directory has more than {MAX_DEFINITIONS} definitions").into())
         } else {
             Ok(())
         }

@@ -472,6 +472,13 @@ pub(crate) mod tests {
     use super::*;
     use crate::build::{Context, Settings, build};
 
+    /// Returns an object whose aliases expand to more than 10 to the power of `levels` nodes.
+    pub(crate) fn alias_bomb(levels: usize) -> String {
+        let level = |it: usize| format!("x{it}: &a{it} [{}]\n", format!("*a{},", it - 1).repeat(10));
+        "apiVersion: v1\nkind: A\nmetadata: {name: &a0 a}\n".to_owned()
+            + &String::from_iter((1..=levels).map(level))
+    }
+
     /// A content that starts with `-> ` makes a link.
     pub(crate) fn commit<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Arc<Tree> {
         let mut archive = tar::Builder::new(Vec::new());

@@ -85,12 +85,14 @@ impl Build {
 /// # Errors
 /// All that is wrong with its files. A build also fails while its remotes are being downloaded.
 pub async fn build(tree: &Arc<Tree>, settings: &Settings, context: &Context) -> Result<Build, Findings> {
-    build_from(
-        Files::of_commit(tree, context.remotes.own_url(), &context.remotes),
-        settings,
-        context,
-    )
-    .await
+    let repo = Files::of_commit(tree, context.remotes.own_url(), &context.remotes);
+    let result = build_from(repo.clone(), settings, context).await;
+    if result.as_ref().is_err_and(Findings::are_permanent)
+        && let Some(read_set) = repo.read_set()
+    {
+        context.refused_input.get_or_init(|| read_set.into());
+    }
+    result
 }
 
 /// Returns the objects that are written in the files of a directory that does not build.
@@ -266,7 +268,9 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Fi
         }
         match tool::blocking(move || parse(&name, &bytes)).await {
             Ok(parsed) => objects.extend(parsed.into_iter().map(|it| (it, input.clone()))),
-            Err(error) => invalid.push((input, error)),
+            // A chart in a kustomization may have a random result.
+            Err(error) if repo.is_dir(&input) => invalid.push((input, error)),
+            Err(error) => invalid.push((input, error.permanent())),
         }
     }
     if let Some(decryptor) = &reader.decryptor {

@@ -160,6 +160,7 @@ pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str
             .map(|(directory, names)| reader.build(directory).map(move |it| (names, it)).boxed()),
     );
     let mut builds = futures::stream::iter(builds).buffered(CONCURRENT_BUILDS);
+    let mut failed = BTreeSet::new();
     while let Some((names, built)) = builds.next().await {
         match built {
             Ok(built) => {
@@ -167,13 +168,20 @@ pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str
                 all.add(names, built.directory, BTreeSet::new())?;
             }
             Err(problems) => {
-                // A failure may be transient, and a cluster may select the directory later.
-                repo.mark_volatile();
+                if !problems.are_permanent() {
+                    repo.mark_volatile();
+                }
+                failed.extend(names);
                 names
                     .iter()
                     .for_each(|it| all.add_failure(it, problems.to_string()));
             }
         }
+    }
+    // The build must not be cached as a success, because a cluster may select such a directory later.
+    let mut selected = reader.context.clusters.iter().flat_map(|it| path.expand(it));
+    if !failed.is_empty() && !selected.any(|it| failed.contains(&it)) {
+        repo.mark_volatile();
     }
     Ok(Build {
         directory: all.finish(),

@@ -31,7 +31,8 @@ use crate::tool;
 /// A build, with what it has read.
 #[derive(Clone)]
 pub(crate) struct Outcome {
-    pub(crate) built: Arc<Built>,
+    /// Only a permanent failure is an outcome.
+    pub(crate) built: Result<Arc<Built>, Findings>,
     /// Of its artifact, which may be another repository.
     read_set: Option<Arc<ReadSet>>,
     /// What the artifact's files name.
@@ -87,26 +88,32 @@ pub(crate) async fn build(
         decryptor.as_ref(),
     ))
     .await;
-    let (mut built, remotes) = (result.edit(|it| opened.rename(it))?, repo.remotes.resolved());
+    let (result, remotes) = (result.edit(|it| opened.rename(it)), repo.remotes.resolved());
+    if let Some(problems) = result.as_ref().err().filter(|it| !it.are_permanent()) {
+        return Err(problems.clone());
+    }
     repo.check_complete()?;
-    built
-        .positions
-        .iter_mut()
-        .flatten()
-        .chain(&mut built.warnings)
-        .for_each(|it| *it = opened.relative(it));
-    built.files = built
-        .files
-        .iter()
-        .map(|it| opened.origin(it))
-        .filter(|it| it.0.is_empty())
-        .map(|it| it.1)
-        .collect();
-    built.paths = own.watched_paths(&request.path);
-    built.remotes = [context.remotes.resolved().describe(), remotes.describe()].concat();
-    built.has_remote_base = remotes.has_repository();
+    let built = result.map(|mut built| {
+        built
+            .positions
+            .iter_mut()
+            .flatten()
+            .chain(&mut built.warnings)
+            .for_each(|it| *it = opened.relative(it));
+        built.files = built
+            .files
+            .iter()
+            .map(|it| opened.origin(it))
+            .filter(|it| it.0.is_empty())
+            .map(|it| it.1)
+            .collect();
+        built.paths = own.watched_paths(&request.path);
+        built.remotes = [context.remotes.resolved().describe(), remotes.describe()].concat();
+        built.has_remote_base = remotes.has_repository();
+        built.finish().into()
+    });
     Ok(Outcome {
-        built: built.finish().into(),
+        built,
         read_set: repo.read_set().map(Arc::new),
         remotes,
         plaintexts: decryptor.map(Decryptor::finish).unwrap_or_default(),

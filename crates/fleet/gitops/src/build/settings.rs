@@ -1,13 +1,14 @@
 //! The arguments of a build besides its commit.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 
 use fleet_api::sources::{ChartMode, Source};
 use helm::Helm;
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::ReadSet;
 use super::sops::{Keys, Plaintexts};
 use crate::remotes::Remotes;
 
@@ -88,4 +89,6 @@ pub struct Context {
     pub(crate) plaintexts: Plaintexts,
     /// Counts the builds of a root that have ended.
     pub(crate) builds: Arc<AtomicUsize>,
+    /// Receives what a build of a commit has read, if it fails permanently.
+    pub(crate) refused_input: Arc<OnceLock<Arc<ReadSet>>>,
 }

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use adoption::Fingerprint;
 use clock::MutexExt as _;
 use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::Value;
+use tokio::time::Instant;
 
+use super::roots::cluster_inputs;
 use super::{Reconciler, key_of};
-use crate::backend::Checkout;
+use crate::backend::{Backend, Checkout};
 use crate::build::sops::Plaintexts;
 use crate::build::{Build, Context, ReadSet, Settings};
 use crate::fetch::tree::Tree;
@@ -29,11 +32,74 @@ pub(crate) struct CachedBuild {
     pub(crate) summary: BuildSummary,
 }
 
-/// The last successful build of each Source.
+/// A build that would fail again with the same input.
+struct FailedBuild {
+    /// A fingerprint of the settings and clusters, and the last request for a sync.
+    arguments: (Fingerprint, Option<Instant>),
+    read_set: Arc<ReadSet>,
+    remotes: Resolved,
+    message: String,
+}
+
 #[derive(Default)]
-pub(crate) struct BuildCache(Mutex<BTreeMap<ObjectKey, Arc<CachedBuild>>>);
+pub(crate) struct BuildCache {
+    /// The last successful build of each Source.
+    builds: Mutex<BTreeMap<ObjectKey, Arc<CachedBuild>>>,
+    /// The last build of each Source, if it has failed permanently.
+    failures: Mutex<BTreeMap<ObjectKey, FailedBuild>>,
+}
 
 impl BuildCache {
+    /// Builds a Source's directory, unless that has failed permanently with the same input since the sync was `requested`.
+    async fn build(
+        &self,
+        backend: &dyn Backend,
+        source: &Value,
+        tree: &Arc<Tree>,
+        context: &Context,
+        requested: Option<Instant>,
+    ) -> Result<Build, String> {
+        let key = ObjectKey::from_object(source);
+        let clusters = Vec::from_iter(context.clusters.iter().map(|it| cluster_inputs(it)));
+        let arguments = (Fingerprint::of(&(settings_digest(source), clusters)), requested);
+        let last = self.failures.locked().remove(&key).filter(|it| {
+            it.arguments == arguments
+                && it.read_set.is_unchanged_in(tree)
+                && context.remotes.with_own_record().are_unchanged(&it.remotes)
+        });
+        if let Some(failed) = last {
+            return Err(self
+                .failures
+                .locked()
+                .entry(key)
+                .or_insert(failed)
+                .message
+                .clone());
+        }
+        let (message, read_set) = match backend.build(tree, &Settings::of(source), context).await {
+            Ok(mut build) => {
+                build
+                    .directory
+                    .select(source, context.clusters.iter().map(|it| &**it));
+                match build.directory.failure() {
+                    Some(message) => (message, build.read_set.map(Arc::new)),
+                    None => return Ok(build),
+                }
+            }
+            Err(problems) => (problems.to_string(), context.refused_input.get().cloned()),
+        };
+        if let Some(read_set) = read_set.filter(|_| !context.remotes.attempt.is_pending()) {
+            let failed = FailedBuild {
+                arguments,
+                read_set,
+                remotes: context.remotes.resolved(),
+                message: message.clone(),
+            };
+            self.failures.locked().insert(key, failed);
+        }
+        Err(message)
+    }
+
     /// Returns a Source's last build, if one with these settings and files would have the same result.
     pub(crate) fn get(
         &self,
@@ -41,14 +107,14 @@ impl BuildCache {
         settings_digest: &str,
         tree: &Tree,
     ) -> Option<Arc<CachedBuild>> {
-        let cached = self.0.locked().get(source).cloned()?;
+        let cached = self.builds.locked().get(source).cloned()?;
         (cached.settings_digest == settings_digest && cached.read_set.as_ref()?.is_unchanged_in(tree))
             .then_some(cached)
     }
 
     /// Returns whether a Source's last successful build depends on a file.
     pub(crate) fn has_read(&self, source: &ObjectKey, file: &std::path::Path) -> bool {
-        self.0
+        self.builds
             .locked()
             .get(source)
             .and_then(|it| it.read_set.as_ref())
@@ -56,7 +122,7 @@ impl BuildCache {
     }
 
     fn plaintexts(&self, source: &ObjectKey) -> Plaintexts {
-        self.0
+        self.builds
             .locked()
             .get(source)
             .map(|it| it.plaintexts.clone())
@@ -64,7 +130,8 @@ impl BuildCache {
     }
 
     pub(crate) fn forget(&self, source: &ObjectKey) {
-        self.0.locked().remove(source);
+        self.builds.locked().remove(source);
+        self.failures.locked().remove(source);
     }
 }
 
@@ -109,7 +176,7 @@ impl Reconciler {
             keys: self.keys(source).await?,
             plaintexts: self.builds.plaintexts(&ObjectKey::from_object(source)),
             remotes: self.remotes_of(source, attempt).await?,
-            builds: Arc::default(),
+            ..Context::default()
         })
     }
 
@@ -122,19 +189,13 @@ impl Reconciler {
     ) -> Result<(Build, Arc<CachedBuild>), Unsynced> {
         let context = self.build_context(source, attempt).await?;
         let _permit = self.build_permits.acquire().await;
+        let key = ObjectKey::from_object(source);
+        let requested = self.with_signals(&key, |it| it.requested);
         let built = self
-            .backend
-            .build(&checkout.tree, &Settings::of(source), &context)
-            .await;
-        let (mut build, remotes) = (
-            built.map_err(|it| Reason::RenderFailed.with(it.to_string()))?,
-            context.remotes.resolved(),
-        );
-        let directory = &mut build.directory;
-        directory.select(source, context.clusters.iter().map(|it| &**it));
-        directory
-            .failure()
-            .map_or(Ok(()), |it| Err(Reason::RenderFailed.with(it)))?;
+            .builds
+            .build(&*self.backend, source, &checkout.tree, &context, requested);
+        let mut build = built.await.map_err(|it| Reason::RenderFailed.with(it))?;
+        let (directory, remotes) = (&build.directory, context.remotes.resolved());
         let cached = Arc::new(CachedBuild {
             settings_digest: settings_digest(source),
             read_set: build.read_set.take(),
@@ -146,10 +207,7 @@ impl Reconciler {
             },
             remotes,
         });
-        self.builds
-            .0
-            .locked()
-            .insert(ObjectKey::from_object(source), Arc::clone(&cached));
+        self.builds.builds.locked().insert(key, Arc::clone(&cached));
         Ok((build, cached))
     }
 
@@ -179,5 +237,71 @@ impl Reconciler {
             .builds
             .get(&key_of(source), &source.settings_digest, &checkout.tree);
         cached.is_none_or(|it| it.summary.digest != source.rendered_digest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::backend::Tools;
+    use crate::build::files::tests::{alias_bomb, commit};
+
+    #[tokio::test]
+    async fn only_a_permanent_failure_is_remembered_until_its_input_changes_or_a_sync_is_requested() {
+        let (bomb, backend) = (
+            &*alias_bomb(9),
+            Tools {
+                helm: Default::default(),
+            },
+        );
+        for path in ["app/a", "app/{{ .cluster.name }}"] {
+            for (kustomization, is_permanent) in [
+                ("resources: [../../bomb.yaml]", true),
+                (bomb, true),
+                // Only kustomize finds this, and it may fail for other reasons.
+                ("resources: [../../twice.yaml]", false),
+            ] {
+                let source = json!({"spec": {"url": "/", "path": path, "clusterSelector": {}}});
+                let (cache, now) = (BuildCache::default(), Some(Instant::now()));
+                let twice = "{apiVersion: v1, kind: A, metadata: {name: a}}\n---\n".repeat(2);
+                let is_built = async |unrelated, comment, labels: Value, requested| {
+                    let kustomization = format!("{kustomization}\n{comment}");
+                    let tree = commit([
+                        ("app/a/kustomization.yaml", &*kustomization),
+                        ("bomb.yaml", bomb),
+                        ("twice.yaml", &*twice),
+                        ("README.md", unrelated),
+                    ]);
+                    let context = Context {
+                        clusters: vec![json!({"metadata": {"name": "a", "labels": labels}}).into()],
+                        ..Context::default()
+                    };
+                    cache
+                        .failures
+                        .locked()
+                        .values_mut()
+                        .for_each(|it| it.message.clear());
+                    let result = cache.build(&backend, &source, &tree, &context, requested).await;
+                    !result.err().unwrap().is_empty()
+                };
+                let built = [
+                    is_built("", "", json!({}), None).await,
+                    is_built("", "", json!({}), None).await,
+                    is_built("edited", "", json!({}), None).await,
+                    is_built("", "# edited", json!({}), None).await,
+                    is_built("", "# edited", json!({"a": "b"}), None).await,
+                    is_built("", "# edited", json!({"a": "b"}), now).await,
+                    is_built("", "# edited", json!({"a": "b"}), now).await,
+                ];
+                let again = !is_permanent;
+                assert_eq!(
+                    built,
+                    [true, again, again, true, true, true, again],
+                    "{path} {kustomization}"
+                );
+            }
+        }
     }
 }

@@ -92,6 +92,7 @@ impl Pass<'_> {
                     .map(|it| cluster_inputs(it)),
             ));
         }
+        let is_requested = state.round.as_ref().is_some_and(|it| it.requested != requested);
         let mut last = state
             .round
             .take()
@@ -118,6 +119,9 @@ impl Pass<'_> {
             .published(self.key)
             .is_some_and(|it| it.download.checkout.target != *target);
         state.expander.invalidate();
+        if is_requested {
+            state.expander.forget_failures();
+        }
         Ok(Round {
             target: target.clone(),
             began: Instant::now(),

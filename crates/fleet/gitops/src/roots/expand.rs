@@ -9,8 +9,8 @@ use adoption::argocd::{self, Instance, Translation};
 use adoption::flux;
 use adoption::parents::Record;
 use adoption::{
-    Application, Built, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner, Lookups, Object,
-    Request, Tree,
+    Application, Built, DefinitionLimit, Describe as _, Finding, Findings, Fingerprint, Id, Inputs, Interner,
+    Lookups, Object, Request, Tree,
 };
 use clock::MutexExt as _;
 use distribution::cluster_path::ClusterPath;
@@ -118,6 +118,8 @@ pub(crate) struct Expander {
     /// Those that are valid for the current commit and attempt.
     results: Results,
     previous: BTreeMap<Fingerprint, Outcome>,
+    /// Replaces the format's limit, in tests.
+    pub(super) max_definitions: Option<usize>,
     /// Only a plan has any.
     pub(crate) skipped: Skipped,
 }
@@ -146,8 +148,8 @@ impl Inputs for Directory<'_> {
         Some(
             result
                 .as_ref()
-                .map(|it| Arc::clone(&it.built))
-                .map_err(Findings::clone),
+                .map_err(Findings::clone)
+                .and_then(|it| it.built.clone()),
         )
     }
 
@@ -205,6 +207,22 @@ impl Expander {
             .extend(results.filter_map(|it| Some((it.0, it.1.ok()?))));
     }
 
+    /// Has the builds that have failed permanently run again. Must follow [`Self::invalidate`].
+    pub(crate) fn forget_failures(&mut self) {
+        self.previous.retain(|_, it| it.built.is_ok());
+    }
+
+    fn sweep(&mut self) {
+        self.previous.clear();
+        self.flux.sweep();
+        self.argocd.sweep();
+    }
+
+    fn is_volatile(&self) -> bool {
+        let is_final = |it: &Outcome| it.built.as_ref().is_ok_and(|it| it.remotes.is_empty());
+        !self.results.values().all(|it| it.as_ref().is_ok_and(is_final))
+    }
+
     /// If a directory is pending, so is the context's attempt.
     pub(crate) async fn expand(
         &mut self,
@@ -222,11 +240,15 @@ impl Expander {
             ..context.clone()
         };
         let is_argocd = Source::view(root).spec().format() == SourceFormat::Argocd;
-        let instances = if is_argocd {
-            super::instances::of(root, &context.clusters)?
+        let (instances, max) = if is_argocd {
+            (
+                super::instances::of(root, &context.clusters)?,
+                argocd::MAX_DEFINITIONS,
+            )
         } else {
-            BTreeMap::new()
+            (BTreeMap::new(), flux::MAX_DEFINITIONS)
         };
+        let limit = &mut DefinitionLimit::new(self.max_definitions.unwrap_or(max));
         let mut names = if is_argocd {
             instances.keys().cloned().collect()
         } else {
@@ -263,14 +285,15 @@ impl Expander {
                     if let Some(instance) = instances.get(&name).map(Result::as_ref) {
                         let result = instance
                             .map_err(|it| it.clone().into())
-                            .and_then(|it| self.argocd.translate(root, reference, it, &inputs));
+                            .and_then(|it| self.argocd.translate(root, reference, it, &inputs, limit));
                         all.add_instance(&name, instance.ok(), result);
                     } else {
-                        let tree = self.flux.translate(root, reference, directory, &inputs);
+                        let tree = self.flux.translate(root, reference, directory, &inputs, limit);
                         all.directories.insert(name.clone(), tree.map(hold_invalid_rules));
                     }
                     inputs.lacking.take()
                 };
+                limit.check().inspect_err(|_| self.sweep())?;
                 pending.extend(
                     lacking
                         .keys()
@@ -287,20 +310,14 @@ impl Expander {
         }
         context.remotes.attempt.await_any(downloads);
         if pending.is_empty() {
-            self.previous.clear();
-            self.flux.sweep();
-            self.argocd.sweep();
+            self.sweep();
         }
-        let is_volatile = self
-            .results
-            .values()
-            .any(|it| !it.as_ref().is_ok_and(|it| it.built.remotes.is_empty()));
         if is_argocd && pending.remove("") {
             pending.extend(all.directories.keys().cloned());
         }
         Ok(Expansion {
             pending,
-            is_volatile,
+            is_volatile: self.is_volatile(),
             records: has_read_records.load(Ordering::Relaxed).then(|| records.clone()),
             skipped: self.skipped.clone(),
             commit: target.id.clone(),
@@ -326,7 +343,11 @@ impl Expander {
         let mut builds = futures::stream::iter(builds).buffer_unordered(CONCURRENT_BUILDS);
         let (mut pending, mut interner) = (Vec::new(), Interner::default());
         while let Some((key, mut result, attempt)) = builds.next().await {
-            if let Some(built) = result.as_mut().ok().and_then(|it| Arc::get_mut(&mut it.built)) {
+            if let Some(built) = result
+                .as_mut()
+                .ok()
+                .and_then(|it| Arc::get_mut(it.built.as_mut().ok()?))
+            {
                 built.objects.iter_mut().for_each(|it| interner.share(it));
             }
             if attempt.is_pending() {
@@ -337,5 +358,16 @@ impl Expander {
             }
         }
         pending
+    }
+}
+
+#[cfg(test)]
+impl Expander {
+    /// Replaces the findings of the permanent failures, which shows whether they are built again.
+    pub(crate) fn replace_failures(&mut self, cause: &str) {
+        let outcomes = self.results.values_mut().flatten();
+        outcomes
+            .filter(|it| it.built.is_err())
+            .for_each(|it| it.built = Err(cause.into()));
     }
 }

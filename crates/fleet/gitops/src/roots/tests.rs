@@ -15,6 +15,7 @@ use crate::build::files::{Files, tests::commit};
 
 mod argocd;
 mod exclusions;
+mod limits;
 mod remedies;
 mod unchanged;
 
@@ -67,6 +68,10 @@ struct Hub {
 impl Hub {
     /// Each directory has one file.
     async fn plan(&mut self, directories: &[(&str, String)]) -> Applications {
+        self.try_plan(directories).await.unwrap()
+    }
+
+    async fn try_plan(&mut self, directories: &[(&str, String)]) -> Result<Applications, adoption::Finding> {
         let usual = [("map", map("shop/map", "${V}")), ("c/b", ks("other", ""))];
         let files = Vec::from_iter(
             usual
@@ -105,9 +110,13 @@ impl Hub {
                 &Copies::default(),
                 &Records::new(&self.live),
             )
-            .await
-            .unwrap();
-        Applications::new(&root, expansion.into(), &context.clusters, &self.live)
+            .await?;
+        Ok(Applications::new(
+            &root,
+            expansion.into(),
+            &context.clusters,
+            &self.live,
+        ))
     }
 
     /// Also makes the applications Ready.

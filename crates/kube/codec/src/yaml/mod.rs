@@ -13,6 +13,7 @@ mod tests;
 use serde_json::Value;
 
 pub use self::locate::locate;
+pub use self::read::aliased_nodes;
 use crate::MemoryBudget;
 
 /// A YAML parse error.

@@ -13,6 +13,44 @@ use crate::{MemoryBudget, TooLarge};
 /// The most text, in bytes, that aliases may add to a document.
 const MAX_ALIASED_BYTES: usize = 64 << 20;
 
+fn events(text: &str) -> Parser<'_, granit_parser::StrInput<'_>> {
+    let mut options = granit_parser::Options::default();
+    options.set_emit_comments(false);
+    options.block_scalar_eof_without_line_feed = true;
+    Parser::new_from_str_with_options(text.strip_prefix('\u{feff}').unwrap_or(text), options)
+}
+
+/// Returns how many nodes a text's aliases stand for, without expanding them. Each 64 bytes of a scalar count as another
+/// node, and an anchor that contains itself as `usize::MAX`. It reads up to the first syntax error.
+#[must_use]
+pub fn aliased_nodes(text: &str) -> usize {
+    let (mut events, mut open, mut anchors) = (events(text), Vec::new(), BTreeMap::new());
+    let mut aliased = 0_usize;
+    while let Some(Ok((event, _))) = events.next_event() {
+        let (anchor, nodes) = if let Event::Scalar { value, anchor_id, .. } = &event {
+            (*anchor_id, 1 + value.len() / 64)
+        } else if let Event::Alias { anchor_id, .. } = event {
+            let nodes = anchors.get(&anchor_id).copied().unwrap_or(usize::MAX);
+            aliased = aliased.saturating_add(nodes);
+            (0, nodes)
+        } else if let Event::SequenceStart { anchor_id, .. } | Event::MappingStart { anchor_id, .. } = event {
+            open.push((anchor_id, 1));
+            continue;
+        } else if matches!(event, Event::SequenceEnd { .. } | Event::MappingEnd { .. }) {
+            open.pop().unwrap_or_default()
+        } else if matches!(event, Event::StreamEnd { .. }) {
+            break;
+        } else {
+            continue;
+        };
+        anchors.extend((anchor > 0).then_some((anchor, nodes)));
+        if let Some((_, parent)) = open.last_mut() {
+            *parent = nodes.saturating_add(*parent);
+        }
+    }
+    aliased
+}
+
 /// Reads up to `limit` documents.
 pub(super) fn read_documents(
     text: &str,
@@ -20,12 +58,8 @@ pub(super) fn read_documents(
     limit: usize,
     budget: &MemoryBudget,
 ) -> Result<Vec<Value>, Error> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut options = granit_parser::Options::default();
-    options.set_emit_comments(false);
-    options.block_scalar_eof_without_line_feed = true;
     let mut reader = Reader {
-        events: Parser::new_from_str_with_options(text, options),
+        events: events(text),
         duplicates,
         budget,
         anchors: BTreeMap::new(),

@@ -220,6 +220,7 @@ impl Collector {
             scope.join(&entry)?
         };
         let staged = self.file(scope, entry)?;
+        self.stage.parsed.insert(staged.clone());
         if self.seen.insert((scope.directory.clone(), staged.clone())) {
             let checked = self.documents(scope, &name, &self.stage.files[&staged].clone())?;
             if self
@@ -239,7 +240,8 @@ impl Collector {
     fn documents(&mut self, scope: &Scope, file: &Path, bytes: &[u8]) -> Result<(String, bool), Finding> {
         let (in_file, mut warnings) = (|it: String| it.in_file(file.display()), Vec::new());
         let written = application::documents(bytes, &mut |it| warnings.push(in_file(it).to_string()))
-            .map_err(in_file)?;
+            .map_err(in_file)
+            .permanent()?;
         let is_ambiguous = !warnings.is_empty();
         self.stage
             .warnings
@@ -357,7 +359,9 @@ impl Collector {
             }
             Role::Unknown if !scope.join(&entry).is_ok_and(|it| scope.repo.is_file(&it)) => Ok(()),
             Role::File | Role::Patch | Role::HelmValues | Role::Unknown | Role::Chart => {
-                self.file(scope, entry).map(drop)
+                let staged = self.file(scope, entry)?;
+                self.stage.parsed.insert(staged);
+                Ok(())
             }
         }
     }

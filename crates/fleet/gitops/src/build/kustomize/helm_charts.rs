@@ -114,7 +114,13 @@ impl Collector {
         for (name, content) in sanitize(files)? {
             let text = String::from_utf8_lossy(&content);
             self.stage.may_generate |= RANDOM_FUNCTIONS.iter().any(|it| text.contains(it));
-            let staged = self.place(scope, &directory.join(name));
+            let staged = self.place(scope, &directory.join(&name));
+            if name
+                .split('/')
+                .any(|it| ["templates", "crds", "values.yaml"].contains(&it))
+            {
+                self.stage.parsed.insert(staged.clone());
+            }
             self.add_file(staged, content)?;
         }
         Ok(())

@@ -26,6 +26,8 @@ use adoption::{Describe as _, Finding};
 const FILE_NAMES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 /// The limit on what the kustomizations of one directory read.
 pub(super) const MAX_INPUT_BYTES: usize = 4 * MAX_BYTES;
+/// The limit on what their YAML aliases expand to. kustomize takes nearly 2 KiB of memory for each node.
+const MAX_ALIASED_NODES: usize = 250_000;
 
 pub(super) fn too_large() -> Finding {
     format!("the kustomizations read more than {} MiB", MAX_INPUT_BYTES >> 20).into()
@@ -53,6 +55,8 @@ pub(crate) struct Stage {
     files: BTreeMap<PathBuf, Vec<u8>>,
     /// The files that are listed as resources.
     manifests: BTreeSet<PathBuf>,
+    /// The other files that kustomize may parse as YAML. It only copies the rest.
+    parsed: BTreeSet<PathBuf>,
     /// The files that are listed as values of a chart.
     values_files: BTreeSet<PathBuf>,
     /// The files to decrypt before the build, if they are encrypted.
@@ -89,9 +93,41 @@ impl Stage {
         Ok(())
     }
 
+    /// kustomize expands aliases without a limit. The error names the file that has the most.
+    fn check_aliases(&self) -> Result<(), Finding> {
+        let count = |text: &str| {
+            // A syntax error in one document must not hide the next.
+            let documents = text
+                .split("\n---\n")
+                .filter(|it| it.contains('&') && it.contains('*'));
+            documents
+                .map(codec::yaml::aliased_nodes)
+                .fold(0, usize::saturating_add)
+        };
+        let files = self.manifests.union(&self.parsed).map(|path| {
+            let text = application::decode_text(self.plaintext.get(path).unwrap_or(&self.files[path]));
+            (count(&text.unwrap_or_default()), self.name(path))
+        });
+        let inline = self
+            .patches
+            .iter()
+            .filter_map(|it| Some((it.place.clone()?, &it.text)));
+        let all = Vec::from_iter(files.chain(inline.map(|it| (count(it.1), it.0))));
+        let total = all.iter().map(|it| it.0).fold(0, usize::saturating_add);
+        match all.iter().max().filter(|_| total > MAX_ALIASED_NODES) {
+            Some((_, name)) => Err(format!(
+                "excessive aliasing: the YAML aliases of a kustomization may expand to {MAX_ALIASED_NODES} nodes"
+            )
+            .in_file(name)
+            .permanent()),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the output of `kustomize build`.
-    pub(crate) async fn build(mut self, warnings: &mut BTreeSet<String>) -> Result<Vec<u8>, Findings> {
-        let (plaintext, stage) = (std::mem::take(&mut self.plaintext), Arc::new(self));
+    pub(crate) async fn build(self, warnings: &mut BTreeSet<String>) -> Result<Vec<u8>, Findings> {
+        let mut stage = tool::blocking(move || self.check_aliases().map(|()| self)).await?;
+        let (plaintext, stage) = (std::mem::take(&mut stage.plaintext), Arc::new(stage));
         let has_plaintext = !plaintext.is_empty();
         let result = Arc::clone(&stage).run(plaintext.clone()).await;
         if result.is_err() {

@@ -1,7 +1,7 @@
 //! What kustomize is given, which needs no kustomize.
 
 use super::*;
-use crate::build::files::tests::commit;
+use crate::build::files::tests::{alias_bomb, commit};
 use crate::remotes::Remotes;
 
 const REPOSITORY: [(&str, &str); 10] = [
@@ -302,5 +302,66 @@ fn errors_lose_fragments_of_the_secrets_in_patches_and_in_values() {
         let shown = message(kustomization, "unknown anchor 'Zq81' referenced");
         let expected = if is_secret { "'***'" } else { "'Zq81'" };
         assert!(shown.contains(expected), "{kustomization}: {shown}");
+    }
+}
+
+fn check_aliases(kustomization: &str, files: &[(&str, &str)]) -> Result<(), Findings> {
+    let own = [("app/kustomization.yaml", kustomization)];
+    let tree = commit(REPOSITORY.into_iter().chain(own).chain(files.iter().copied()));
+    let repo = Files::of_commit(&tree, "", &Remotes::default());
+    Ok(Stage::collect(&repo, &tree.root.join("app"))?.check_aliases()?)
+}
+
+#[test]
+fn an_alias_bomb_is_refused_wherever_kustomize_would_parse_it() {
+    let refused = |kustomization: &str, file: &str, content: &str| {
+        let error = check_aliases(kustomization, &[(file, content)]).err();
+        let is_right = |it: &Findings| it.are_permanent() && it.to_string().contains(file);
+        assert!(error.as_ref().is_some_and(is_right), "{kustomization}: {error:?}");
+    };
+    let bomb = &alias_bomb(30);
+    for field in FIELDS.map(|it| it.replace("FILE", "own.yaml")) {
+        if field.contains("key=") {
+            check_aliases(&field, &[("app/own.yaml", bomb)]).unwrap();
+        } else {
+            refused(&field, "app/own.yaml", bomb);
+        }
+    }
+    for file in [
+        "app/kustomization.yaml",
+        "common/kustomization.yaml",
+        "common/a.yaml",
+    ] {
+        refused("resources: [../common]", file, bomb);
+    }
+    for file in ["values.yaml", "templates/a.yaml", "crds/a.yaml"] {
+        refused(
+            "helmCharts: [{name: web}]",
+            &format!("app/charts/web/{file}"),
+            bomb,
+        );
+    }
+    let inline = serde_json::json!({"patches": [{"patch": bomb}]}).to_string();
+    refused(&inline, "app/kustomization.yaml", &inline);
+    for content in [
+        "a: &a [*a]".to_owned(),
+        format!("? [a]\n: .inf\n{bomb}"),
+        format!("a: [\n---\n{bomb}"),
+        format!("{}---\n", alias_bomb(4)).repeat(30),
+        format!("a: &a {}\nb: [{}]", "x".repeat(64_000), "*a,".repeat(300)),
+    ] {
+        refused("resources: [own.yaml]", "app/own.yaml", &content);
+    }
+}
+
+#[test]
+fn ordinary_anchors_and_what_only_kustomize_can_parse_are_left_to_it() {
+    for content in [
+        &*alias_bomb(4),
+        "a: &a {b: 1}\nc: {<<: *a}",
+        "a: &a .inf\nb: *a",
+        "a: &a [*b",
+    ] {
+        check_aliases("resources: [own.yaml]", &[("app/own.yaml", content)]).unwrap();
     }
 }

@@ -68,7 +68,7 @@ fn read_plain(repo: &Files, files: &BTreeSet<PathBuf>) -> Result<Option<Vec<Valu
         size += bytes.len();
         if size > MAX_BYTES {
             return Err(too_large(file).into());
-        } else if let Some(parsed) = problems.record(parse(&file.to_string_lossy(), &bytes)) {
+        } else if let Some(parsed) = problems.record(parse(&file.to_string_lossy(), &bytes).permanent()) {
             if needs_kustomize(&bytes, &parsed) {
                 return Ok(None);
             }
@@ -108,7 +108,9 @@ fn set_image(images: &mut Value, image: &Value) {
 /// `settings` has fields of a Kustomization's `spec`.
 pub(super) fn prepare(repo: &Files, directory: &Path, settings: &Value) -> Result<Prepared, Findings> {
     let mut document = if let Some(file) = kustomize::find(repo, directory) {
-        let documents = application::documents(&repo.read(&file)?, &mut |_| {}).in_file(file.display())?;
+        let documents = application::documents(&repo.read(&file)?, &mut |_| {})
+            .in_file(file.display())
+            .permanent()?;
         let mut written = documents.into_iter().next().unwrap_or(json!({}));
         if !written.is_object() {
             return Err("it is not a kustomization".in_file(file.display()).into());

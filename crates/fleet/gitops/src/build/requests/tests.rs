@@ -273,10 +273,22 @@ async fn values_files_replace_the_values_of_a_chart() {
             path: "c".into(),
             output,
         };
-        let found = match build(Files::of_commit(&tree, "", &Remotes::default()), &request, &Context::default(), None).await {
-            Ok(it) => String::from_utf8_lossy(&helm_plan::archive::unpack(it.built.archives.values().next().unwrap()).unwrap()["values.yaml"]).into_owned(),
-            Err(it) => it.to_string(),
-        };
+        let found =
+            match build(
+                Files::of_commit(&tree, "", &Remotes::default()),
+                &request,
+                &Context::default(),
+                None,
+            )
+            .await
+            {
+                Ok(it) => String::from_utf8_lossy(
+                    &helm_plan::archive::unpack(it.built.unwrap().archives.values().next().unwrap()).unwrap()
+                        ["values.yaml"],
+                )
+                .into_owned(),
+                Err(it) => it.to_string(),
+            };
         assert_eq!(found, expected);
     }
 }
@@ -294,5 +306,28 @@ fn a_working_copy_is_filtered_like_its_commit() {
     assert_eq!(repo.walk(&root, |_| true), Ok(vec![root.join(".sops.yaml")]));
     for path in ["..", "link/.sops.yaml", "ignored"] {
         assert!(repo.resolve(&root.join(path)).is_err(), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn an_alias_bomb_is_built_again_only_if_it_changes_or_is_forgotten() {
+    for kustomization in [&[("app/kustomization.yaml", "resources: [b.yaml]")][..], &[]] {
+        let mut expander = Expander::default();
+        for (levels, is_forgotten, expected) in [
+            (9, false, "app/b.yaml: "),
+            (9, false, "remembered"),
+            (9, true, "app/b.yaml: "),
+            (8, false, "app/b.yaml: "),
+        ] {
+            expander.replace_failures("remembered");
+            if is_forgotten {
+                expander.invalidate();
+                expander.forget_failures();
+            }
+            let bomb = crate::build::files::tests::alias_bomb(levels);
+            let files = [kustomization, &[("app/b.yaml", &*bomb)]].concat();
+            let holds = translate(&mut expander, "", OWN, &files).await.holds.to_string();
+            assert!(holds.contains(expected), "{kustomization:?}: {holds}");
+        }
     }
 }
