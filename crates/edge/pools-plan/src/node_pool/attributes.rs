@@ -12,6 +12,7 @@ use edge_api::node_pool::{CommonSpec, CommonSpecView, NodePool};
 use edge_api::view;
 use machinery::json::{entries, list};
 use machinery::meta;
+use machinery::patch::merge_patch;
 use machinery::reconcile::{Action, Plan};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -126,6 +127,17 @@ pub fn plan(node: &Value, pool: Option<&Value>) -> Plan {
     }
     plan.push(Action::patch(&NODES, node, patch));
     plan
+}
+
+/// Returns a node as [`plan`] leaves it.
+pub(super) fn applied(node: &Value, pool: &Value) -> Value {
+    let mut result = node.clone();
+    for action in plan(node, Some(pool)).actions {
+        if let Action::Patch { patch, .. } = action {
+            merge_patch(&mut result, &patch);
+        }
+    }
+    result
 }
 
 /// The merge patch of a map of labels or annotations.

@@ -69,7 +69,10 @@ pub(super) fn restore<'a>(node: &mut Value, record: &'a Value) -> Option<&'a str
 }
 
 /// Restores a pending Node from its record. For any other Node, the record in `namespace` follows the Node.
-pub fn plan(node: &Value, record: Option<&Value>, namespace: &str) -> Plan {
+///
+/// `pool` is the NodePool whose attributes the Node inherits, if any. The record includes them before the Node has
+/// them, so that it need not be written again.
+pub fn plan(node: &Value, pool: Option<&Value>, record: Option<&Value>, namespace: &str) -> Plan {
     if is_pending(node) {
         let mut restored = node.clone();
         let pool = record.and_then(|record| restore(&mut restored, record));
@@ -85,6 +88,8 @@ pub fn plan(node: &Value, record: Option<&Value>, namespace: &str) -> Plan {
             .chain(event)
             .collect();
     }
+    let inherited = pool.map(|pool| super::attributes::applied(node, pool));
+    let node = inherited.as_ref().unwrap_or(node);
     if node::pool(node).is_none() || meta::label(node, EDGE_WORKER_LABEL) != Some("true") {
         return Plan::from_iter(record.map(|record| Action::delete(&CONFIG_MAPS, record)));
     }

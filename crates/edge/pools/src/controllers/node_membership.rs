@@ -2,12 +2,13 @@
 
 use edge_api::Rule;
 use edge_api::builtin::CONFIG_MAPS;
+use k8s_client::controller::Index;
 use k8s_client::{CacheOptions, ObjectKey};
 use pools_plan::node_pool::{attributes, membership};
 use pools_plan::project;
 use serde_json::Value;
 
-use super::node_pool::is_relevant;
+use super::node_pool::{affected_nodes, is_relevant, pool_of, syncs_attributes};
 use super::{ControllerHost, ControllerRegistration};
 use crate::Config;
 
@@ -42,8 +43,16 @@ async fn run(host: ControllerHost) {
         ..CacheOptions::namespace(namespace)
     };
     let records = host.context.informer(CONFIG_MAPS, options);
-    host.controller()
+    // The `nodepool` controller then has the permission to watch pools.
+    let pools = syncs_attributes(&host.config).then(|| host.pools());
+    let by_pool = Index::with_values(&nodes, pool_of, |_| ());
+    let mut controller = host.controller();
+    if let Some(pools) = &pools {
+        controller = controller.watches_changes(pools, |change| affected_nodes(&by_pool, change));
+    }
+    controller
         .watches_changes(&nodes, |change| {
+            by_pool.catch_up();
             Vec::from_iter(
                 is_relevant(change, attributes::is_relevant_node_update).then(|| change.key.clone()),
             )
@@ -53,9 +62,10 @@ async fn run(host: ControllerHost) {
         })
         .run(|key| {
             let record = records.get(Some(namespace), &membership::record_name(&key.name));
-            let plan = nodes
-                .get_key(&key)
-                .map(|node| membership::plan(&node, record.as_deref(), namespace));
+            let plan = nodes.get_key(&key).map(|node| {
+                let pool = attributes::target_pool(&node).and_then(|name| pools.as_ref()?.get(None, name));
+                membership::plan(&node, pool.as_deref(), record.as_deref(), namespace)
+            });
             async { Ok(plan.unwrap_or_default()) }
         })
         .await;

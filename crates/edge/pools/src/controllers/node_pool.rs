@@ -8,6 +8,7 @@ use pools_plan::node_pool::{self, attributes};
 use serde_json::Value;
 
 use super::{ControllerHost, ControllerRegistration};
+use crate::Config;
 
 pub(super) const WATCH_POOLS: Rule = Rule::new(APPS_GROUP, &["nodepools"], &["list", "watch"]);
 pub(super) const WATCH_NODES: Rule = Rule::new("", &["nodes"], &["list", "watch"]);
@@ -58,6 +59,22 @@ pub(super) fn affected_pools(
     change.states().flat_map(pool_of).collect()
 }
 
+/// Returns the nodes of a pool, unless its spec is unchanged.
+pub(super) fn affected_nodes(by_pool: &Index<ObjectKey, ()>, change: &Change) -> Vec<ObjectKey> {
+    if !is_relevant(change, |old, new| old["spec"] != new["spec"]) {
+        return Vec::new();
+    }
+    Vec::from_iter(by_pool.keys(std::slice::from_ref(&change.key)))
+}
+
+/// Returns whether nodes inherit the attributes of their pools.
+pub(super) fn syncs_attributes(config: &Config) -> bool {
+    config.sync_node_attributes
+        && config
+            .enabled_controllers()
+            .any(|it| it.alias == REGISTRATION.alias)
+}
+
 async fn run_pool_status(host: &ControllerHost) {
     let (pools, nodes) = (host.pools(), host.nodes());
     let members = Index::new(&nodes, pool_of);
@@ -91,15 +108,7 @@ async fn run_node_attributes(host: &ControllerHost) {
                 is_relevant(change, attributes::is_relevant_node_update).then(|| change.key.clone()),
             )
         })
-        .watches_changes(&pools, |change| {
-            let changed = is_relevant(change, |old, new| old["spec"] != new["spec"]);
-            Vec::from_iter(
-                changed
-                    .then(|| by_pool.keys(std::slice::from_ref(&change.key)))
-                    .into_iter()
-                    .flatten(),
-            )
-        })
+        .watches_changes(&pools, |change| affected_nodes(&by_pool, change))
         .run(|key| {
             let plan = nodes.get_key(&key).map(|node| {
                 let pool = attributes::target_pool(&node).and_then(|name| pools.get(None, name));

@@ -6,6 +6,7 @@ use edge_api::keys::{
     AUTONOMY_DURATION_ANNOTATION, BINDING_ANNOTATION, EDGE_WORKER_LABEL, NODE_POOL_LABEL,
     REGISTERED_BY_PROXY_ANNOTATION, ZONE_LABEL,
 };
+use k8s_client::{WatchEvent, WatchOptions};
 use machinery::meta;
 use pools::Config;
 use serde_json::{Value, json};
@@ -144,4 +145,36 @@ async fn only_a_zone_that_is_the_pool_moves_with_the_record() {
         let node = register(&cluster, "n", json!({})).await;
         assert_eq!(meta::label(&node, ZONE_LABEL), Some(moved));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_is_created_with_the_attributes_of_its_pool_and_follows_them() {
+    let cluster = cluster_with("first").await;
+    cluster.assert_no_writes().await;
+    let options = WatchOptions {
+        field_selector: "metadata.name=edge-node-n".to_owned(),
+        ..WatchOptions::default()
+    };
+    let mut records = cluster
+        .client
+        .watch(&CONFIG_MAPS, Some(NAMESPACE), &options)
+        .await
+        .unwrap();
+    cluster.add_node("n", "a", "10.0.0.2").await;
+    cluster.assert_no_writes().await;
+    let patch = json!({"spec": {"annotations": {BINDING_ANNOTATION: "false"}}});
+    cluster.patch_pool("a", &patch).await;
+    cluster.assert_no_writes().await;
+    cluster.delete(&NODES, None, "n").await;
+    cluster.assert_no_writes().await;
+    cluster.delete(&CONFIG_MAPS, Some(NAMESPACE), "edge-node-n").await;
+    let mut bindings = Vec::new();
+    loop {
+        match records.next().await.unwrap().unwrap() {
+            WatchEvent::Added(it) | WatchEvent::Modified(it) => bindings.push(it["data"]["binding"].clone()),
+            WatchEvent::Bookmark(_) => {}
+            WatchEvent::Deleted(_) => break,
+        }
+    }
+    assert_eq!(bindings, ["true", "false"]);
 }
