@@ -73,6 +73,23 @@ impl WorkloadOperation {
     }
 }
 
+/// Returns the reason and note of one event for each operation among the steps that were written.
+pub fn success_events(kind: &str, written: &[&WorkloadStep]) -> impl Iterator<Item = (String, String)> {
+    use WorkloadOperation::{Create, Delete, Update};
+    [Create, Update, Delete].into_iter().filter_map(move |operation| {
+        let steps = Vec::from_iter(written.iter().filter(|step| step.operation == operation));
+        let note = match steps[..] {
+            [] => return None,
+            [step] => format!("{kind} {:?} in pool {:?}", step.target.name, step.pool),
+            _ => {
+                let pools = Vec::from_iter(steps.iter().map(|step| format!("{:?}", step.pool)));
+                format!("{} {kind}s in pools {}", steps.len(), pools.join(", "))
+            }
+        };
+        Some((format!("Successful {}", operation.as_reason()), note))
+    })
+}
+
 /// One write to one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkloadStep {

@@ -203,7 +203,7 @@ impl Reconciler {
         }
     }
 
-    /// Executes the steps, and returns those that failed.
+    /// Executes the steps, records the successful ones as events, and returns those that failed.
     async fn write_workloads<'a>(
         &self,
         set: &Value,
@@ -211,21 +211,21 @@ impl Reconciler {
         set_plan: &'a AppSetPlan<'_>,
     ) -> Vec<(&'a WorkloadStep, Error)> {
         let is_ordered = set_plan.stops_after_failed_update();
-        let mut failed = Vec::new();
+        let (mut written, mut failed) = (Vec::new(), Vec::new());
         for batch in set_plan
             .steps
             .chunks(if is_ordered { 1 } else { CONCURRENT_WRITES })
         {
             let mut writes = Vec::new();
             for step in batch {
-                writes.push(async move {
-                    Some((
-                        step,
-                        self.write_workload(set, resource, set_plan, step).await.err()?,
-                    ))
-                });
+                writes.push(self.write_workload(resource, set_plan, step));
             }
-            failed.extend(join_all(writes).await.into_iter().flatten());
+            for (step, result) in batch.iter().zip(join_all(writes).await) {
+                match result {
+                    Ok(is_written) => written.extend(is_written.then_some(step)),
+                    Err(error) => failed.push((step, error)),
+                }
+            }
             if is_ordered
                 && failed
                     .last()
@@ -234,16 +234,19 @@ impl Reconciler {
                 break;
             }
         }
+        for (reason, note) in app_set::success_events(&resource.kind, &written) {
+            self.context.record(set, EventKind::Normal, &reason, &note);
+        }
         failed
     }
 
+    /// Returns whether the step needed a write.
     async fn write_workload(
         &self,
-        set: &Value,
         resource: &ApiResource,
         set_plan: &AppSetPlan<'_>,
         step: &WorkloadStep,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let target = &step.target;
         let (client, namespace) = (self.context.client(), Some(target.namespace.as_str()));
         let live = match (step.operation, set_plan.fallback_revision()) {
@@ -256,19 +259,10 @@ impl Reconciler {
             (WorkloadOperation::Create | WorkloadOperation::Delete, _) => Value::Null,
         };
         let Some(action) = set_plan.action(step, &live) else {
-            return Ok(());
+            return Ok(false);
         };
         self.context.execute(Plan::from_iter([action])).await?;
-        if step.operation != WorkloadOperation::Relabel {
-            let note = format!("{} {:?} in pool {:?}", resource.kind, target.name, step.pool);
-            self.context.record(
-                set,
-                EventKind::Normal,
-                &format!("Successful {}", step.operation.as_reason()),
-                &note,
-            );
-        }
-        Ok(())
+        Ok(true)
     }
 
     /// Returns whether a create failed because an object that does not belong to this set has the same name.

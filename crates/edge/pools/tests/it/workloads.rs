@@ -466,3 +466,15 @@ async fn a_manifest_is_restored_unless_its_upgrade_is_confirmed() {
         1
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn workloads_that_are_created_together_share_one_event() {
+    let cluster = TestCluster::with_example_pools(&["yurtappset"]).await;
+    cluster.assert_no_writes().await;
+    cluster.create(&YURT_APP_SETS, NS, &example("web.yaml")[0]).await;
+    cluster.assert_no_writes().await;
+    assert_eq!(
+        cluster.events().await,
+        [r#"YurtAppSet web: Successful CreateWorkload: 2 Deployments in pools "airport", "harbor""#]
+    );
+}
