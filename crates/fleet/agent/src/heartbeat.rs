@@ -9,6 +9,7 @@ use fleet_api::problems::ProblemReport;
 use fleet_api::{clusters, kubernetes, labels, proxies, teams};
 use http::Request;
 use k8s_client::{Cache, Client, Discovery, ListOptions, ObjectKey, Patch};
+use machinery::json::entries;
 use machinery::meta;
 use machinery::quantity::Quantity;
 use sealing::KeyRing;
@@ -19,7 +20,7 @@ use crate::config::Config;
 use crate::error::chain;
 use crate::informers::Informers;
 use crate::metered::{self, Metered};
-use crate::payloads;
+use crate::payloads::Features;
 use crate::problems::Problems;
 use crate::recovery::{Recovery, is_untrusted};
 use crate::report::{self, Cidrs, Health, Snapshot, Usage};
@@ -89,7 +90,7 @@ impl Heartbeat {
             tracing::warn!("cannot watch nodes or pods; the cluster status will omit them");
         }
         let (mut cidrs, mut problems) = (Cidrs::default(), Problems::default());
-        let mut features = Vec::new();
+        let mut features = Features::default();
         let (mut permitted, mut is_metered) = (Vec::new(), false);
         let mut last: Option<(Instant, Value)> = None;
         let mut unauthorized = 0;
@@ -105,10 +106,8 @@ impl Heartbeat {
             if due && (cidrs.cluster.is_none() || cidrs.service.is_none()) {
                 cidrs = self.find_cidrs().await;
             }
-            if due && let Some(served) = payloads::features(&self.hub).await {
-                features = served;
-            }
             if due {
+                features.refresh(&self.hub).await;
                 sealing_key::refresh(&self.member, &self.config.namespace, &self.ring, &self.env).await;
             }
             if let Ok(found) = self
@@ -122,6 +121,7 @@ impl Heartbeat {
             }
             let announced = Vec::from_iter(
                 features
+                    .served
                     .iter()
                     .copied()
                     .filter(|it| !IDENTITY_FEATURES.contains(it) || permitted.contains(it))
@@ -350,9 +350,16 @@ impl Heartbeat {
         if let Some(fields) = status.as_object_mut() {
             fields.retain(|field, value| cluster["status"][field] != *value);
         }
-        let patch =
-            json!({"metadata": {"resourceVersion": meta::resource_version(cluster)}, "status": status});
-        self.patch(&key, Some("status"), &patch).await?;
+        // The hub may prune a field that it does not store yet, so only then is the stored object downloaded.
+        if entries(&status).all(|(field, _)| cluster["status"].get(field).is_some()) {
+            self.clusters
+                .patch_status_without_download(&self.hub, cluster, &status)
+                .await?;
+        } else {
+            let patch =
+                json!({"metadata": {"resourceVersion": meta::resource_version(cluster)}, "status": status});
+            self.patch(&key, Some("status"), &patch).await?;
+        }
         let promotion = &self.config.promotion;
         let promoted = report::promote(&sample.nodes, &promotion.prefixes, promotion.threshold);
         if let Some(patch) = report::label_changes(cluster, &promoted, &promotion.prefixes) {

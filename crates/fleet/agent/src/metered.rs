@@ -11,7 +11,7 @@ use tokio::sync::watch;
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_mins(15);
 /// The interval between the tunnel's pings. Many load balancers close a connection that is idle for 60 s.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(50);
-/// The interval between checks of the hub's CA and of the published credential.
+/// The interval between checks of the hub's CA, of its features and of the published credential.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Whether the link is metered now.

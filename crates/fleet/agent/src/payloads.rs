@@ -16,6 +16,9 @@ use machinery::ApiError;
 use runtime::Chain;
 use sealing::KeyRing;
 use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::metered::POLL_INTERVAL;
 
 /// Returns the resolver for a cluster's referenced and sealed entries.
 pub(crate) fn contents(client: &Client, cluster_id: &str, ring: Arc<KeyRing>) -> Contents {
@@ -104,6 +107,50 @@ impl Source for HubPayloads {
     }
 }
 
+/// The features of this agent, each after the resource that the hub must serve for it.
+const FEATURES: &[(&str, &str)] = &[
+    (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
+    (proxies::PAYLOAD_BATCHES, entry::SHARED_PAYLOADS),
+    (proxies::PAYLOAD_INDEXES, fleet_api::index::FEATURE),
+    (proxies::DEMAND, proxies::DEMAND_FEATURE),
+    // These need no route of their own, only a Tombolo hub.
+    (proxies::DEMAND, fleet_api::chart_values::FEATURE),
+    (proxies::DEMAND, fleet_api::run::FEATURE),
+    (proxies::DEMAND, fleet_api::run::STEPS_FEATURE),
+    (proxies::DEMAND, fleet_api::terms::FEATURE),
+    (proxies::DEMAND, fleet_api::argocd::FEATURE),
+    (proxies::DEMAND, fleet_api::pause::FEATURE),
+    (proxies::DEMAND, fleet_api::pre_pull::FEATURE),
+    (proxies::DEMAND, fleet_api::retention::FEATURE),
+    (proxies::DEMAND, fleet_api::drops::FEATURE),
+    (proxies::DEMAND, fleet_api::releases::FEATURE),
+    (proxies::DEMAND, proxies::KEEPALIVE_FEATURE),
+    (proxies::PAYLOAD_BATCHES, fleet_api::chart_archive::CHART_FEATURE),
+    (fleet_api::teams::AS_CALLER, fleet_api::teams::FEATURE),
+    (proxies::MEMBER_TOKEN, fleet_api::teams::ADMINISTRATORS_FEATURE),
+];
+
+/// The last result of [`features`].
+#[derive(Default)]
+pub(crate) struct Features {
+    pub(crate) served: Vec<&'static str>,
+    read_at: Option<Instant>,
+}
+
+impl Features {
+    /// Reads the hub's discovery, and keeps the last result if that fails. A hub that serves every feature is asked
+    /// rarely, because its upgrade cannot add one.
+    pub(crate) async fn refresh(&mut self, hub: &Client) {
+        let is_recent = self.read_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL);
+        if is_recent && self.served.len() == FEATURES.len() {
+            return;
+        }
+        if let Some(served) = features(hub).await {
+            (self.served, self.read_at) = (served, Some(Instant::now()));
+        }
+    }
+}
+
 /// Returns the features that the hub serves and this agent supports, or `None` if discovery fails.
 pub(crate) async fn features(client: &Client) -> Option<Vec<&'static str>> {
     match client.get_path(&api_root()).await {
@@ -116,31 +163,10 @@ pub(crate) async fn features(client: &Client) -> Option<Vec<&'static str>> {
 
 fn served(resources: &Value) -> Vec<&'static str> {
     let serves = |name: &str| machinery::json::items(&resources["resources"]).any(|it| it["name"] == name);
-    let features = [
-        (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
-        (proxies::PAYLOAD_BATCHES, entry::SHARED_PAYLOADS),
-        (proxies::PAYLOAD_INDEXES, fleet_api::index::FEATURE),
-        (proxies::DEMAND, proxies::DEMAND_FEATURE),
-        // These need no route of their own, only a Tombolo hub.
-        (proxies::DEMAND, fleet_api::chart_values::FEATURE),
-        (proxies::DEMAND, fleet_api::run::FEATURE),
-        (proxies::DEMAND, fleet_api::run::STEPS_FEATURE),
-        (proxies::DEMAND, fleet_api::terms::FEATURE),
-        (proxies::DEMAND, fleet_api::argocd::FEATURE),
-        (proxies::DEMAND, fleet_api::pause::FEATURE),
-        (proxies::DEMAND, fleet_api::pre_pull::FEATURE),
-        (proxies::DEMAND, fleet_api::retention::FEATURE),
-        (proxies::DEMAND, fleet_api::drops::FEATURE),
-        (proxies::DEMAND, fleet_api::releases::FEATURE),
-        (proxies::DEMAND, proxies::KEEPALIVE_FEATURE),
-        (proxies::PAYLOAD_BATCHES, fleet_api::chart_archive::CHART_FEATURE),
-        (fleet_api::teams::AS_CALLER, fleet_api::teams::FEATURE),
-        (proxies::MEMBER_TOKEN, fleet_api::teams::ADMINISTRATORS_FEATURE),
-    ];
-    features
-        .into_iter()
+    FEATURES
+        .iter()
         .filter(|(resource, _)| serves(resource))
-        .map(|(_, feature)| feature)
+        .map(|(_, feature)| *feature)
         .collect()
 }
 
@@ -150,6 +176,11 @@ pub(crate) fn api_root() -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use bytes::Bytes;
+    use http_body_util::Full;
     use serde_json::json;
 
     use super::*;
@@ -166,6 +197,31 @@ mod tests {
                 expected,
                 "{resources}"
             );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn asks_a_hub_that_serves_every_feature_only_hourly() {
+        for (missing, expected) in [(0, 2), (1, 40)] {
+            let resources = Vec::from_iter(FEATURES[missing..].iter().map(|(name, _)| json!({"name": name})));
+            let (body, requests) = (
+                json!({"resources": resources}).to_string(),
+                Arc::new(AtomicUsize::new(0)),
+            );
+            let counter = requests.clone();
+            let hub = Client::from_service(tower::service_fn(move |_: Request<Full<Bytes>>| {
+                counter.fetch_add(1, Ordering::Relaxed);
+                std::future::ready(Ok::<_, Infallible>(http::Response::new(Full::new(Bytes::from(
+                    body.clone(),
+                )))))
+            }));
+            let mut features = Features::default();
+            for _ in 0..40 {
+                features.refresh(&hub).await;
+                tokio::time::advance(POLL_INTERVAL / 20).await;
+            }
+            assert_eq!(features.served.len(), FEATURES.len() - missing);
+            assert_eq!(requests.load(Ordering::Relaxed), expected);
         }
     }
 }

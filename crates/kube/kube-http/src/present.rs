@@ -51,7 +51,8 @@ impl Presenter {
             include,
             env,
             first_column: None,
-            sent_columns: AtomicBool::new(false),
+            // kube-apiserver reads the undocumented `-` as `TableOptions.NoHeaders`.
+            sent_columns: AtomicBool::new(query.is_on("-")),
         })
     }
 

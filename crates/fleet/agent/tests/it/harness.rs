@@ -11,6 +11,7 @@ use bytes::Bytes;
 use clock::Env;
 use fleet_api::entry::Entry;
 use fleet_api::{apps, clusters, finalizers, kubernetes, labels, names, proxies, secret};
+use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -122,6 +123,8 @@ pub(crate) struct Connector {
     pub(crate) tunnels: Arc<Tunnels>,
     /// How many more status reports get a 409.
     pub(crate) conflicts: Arc<AtomicU32>,
+    /// The bodies of the hub's responses about ManagedClusters.
+    pub(crate) cluster_responses: Arc<Mutex<String>>,
 }
 
 /// A hub's tunnel endpoint that never accepts. Each running tunnel client holds one reference to it.
@@ -160,12 +163,20 @@ fn error_response(reason: Reason, message: &str) -> Response<kube_http::Body> {
     response
 }
 
+/// Appends a body to `sink` as it is read.
+fn recorded(body: kube_http::Body, sink: Option<Arc<Mutex<String>>>) -> kube_http::Body {
+    let Some(sink) = sink else { return body };
+    kube_http::Body::from_stream(body.into_data_stream().inspect_ok(move |chunk| {
+        sink.lock().unwrap().push_str(&String::from_utf8_lossy(chunk));
+    }))
+}
+
 impl HubConnector for Connector {
     fn connect(&self, credential: &Credential) -> Result<Client, k8s_client::Error> {
         let (token, tokens) = (credential.token.clone(), self.tokens.clone());
         let (unavailable, denied) = (self.unavailable.clone(), self.denied.clone());
         let (env, issues_tokens) = (self.env.clone(), self.issues_tokens.clone());
-        let conflicts = self.conflicts.clone();
+        let (conflicts, responses) = (self.conflicts.clone(), self.cluster_responses.clone());
         let service = self.server.client_service(UserInfo::loopback());
         Ok(Client::from_service(tower::service_fn(
             move |request: Request<Full<Bytes>>| {
@@ -174,6 +185,7 @@ impl HubConnector for Connector {
                 let line = format!("{} {}", request.method(), request.uri());
                 let (busy, denied) = (matches_any(&unavailable, &line), matches_any(&denied, &line));
                 let service = service.clone();
+                let responses = line.contains("/managedclusters").then(|| responses.clone());
                 let is_conflict = line.contains("/managedclusters/edge-7/status")
                     && conflicts
                         .try_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1))
@@ -207,7 +219,8 @@ impl HubConnector for Connector {
                         response["status"] = json!({"token": signed(&claims)});
                         return Ok(Response::new(kube_http::Body::from(response.to_string())));
                     }
-                    service.oneshot(request).await
+                    let response = service.oneshot(request).await;
+                    response.map(|it| it.map(|body| recorded(body, responses)))
                 }
             },
         )))
@@ -255,6 +268,7 @@ impl Fixture {
                 env: env.clone(),
                 tunnels: Arc::new(Tunnels),
                 conflicts: Arc::default(),
+                cluster_responses: Arc::default(),
             }),
             hub: hub.client,
             member: member.client,

@@ -1,4 +1,4 @@
-//! The longer intervals of a metered link.
+//! An idle agent's traffic, and the longer intervals of a metered link.
 
 use std::time::Duration;
 
@@ -51,5 +51,31 @@ async fn a_request_gets_one_early_heartbeat() {
     let second = heartbeat_in_a_minute().await;
     assert_ne!(second, first);
     assert_eq!(heartbeat_in_a_minute().await, second);
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_agent_downloads_none_of_its_reports_and_misses_no_edit() {
+    let (fixture, agent) = Fixture::joined().await;
+    let responses = &fixture.connector.cluster_responses;
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    responses.lock().unwrap().clear();
+    tokio::time::sleep(Duration::from_mins(30)).await;
+    let received = responses.lock().unwrap().clone();
+    assert_eq!(received.matches("MODIFIED").count(), 10, "{received}");
+    assert!(!received.contains("managedFields"), "{received}");
+    // Only the first row of each watch has the columns, and no response to a report.
+    assert!(
+        received.matches(r#""columnDefinitions":["#).count() < 10,
+        "{received}"
+    );
+
+    let patch = json!({"metadata": {"annotations": {METERED_ANNOTATION: "true"}}});
+    fixture
+        .patch(&fixture.hub, &MANAGED_CLUSTERS, Some(NAMESPACE), "edge-7", &patch)
+        .await;
+    fixture
+        .await_cluster(|it| ManagedCluster::view(it).has_feature(METERED_FEATURE))
+        .await;
     agent.stop().await;
 }

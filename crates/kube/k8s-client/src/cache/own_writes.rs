@@ -16,8 +16,9 @@ use tokio::time::{Instant, timeout};
 use super::Cache;
 use crate::{Client, Error};
 
-/// The number of status writes after which switching to a Table watch is worth the two extra requests.
-const TABLE_WATCH_THRESHOLD: usize = 16;
+/// The size of the echoes after which to switch to a Table watch. It is about the cost of the two extra requests, to
+/// switch and to switch back.
+const TABLE_WATCH_BYTES: usize = 4 * 1_024;
 /// How long to wait for in-flight writes to return before deciding whether an event is an echo.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest time to watch only Table rows. After it, the reflector watches full objects again, because an edge
@@ -32,7 +33,7 @@ struct State {
     /// The resource versions of the echoes that are still to come.
     expected_echoes: BTreeSet<u64>,
     in_flight: usize,
-    /// The number of status writes since the last reset, and the time of the first.
+    /// The bytes of the objects written since the last reset, and the time of the first write.
     writes: Option<(usize, Instant)>,
 }
 
@@ -53,7 +54,7 @@ impl OwnStatusWrites {
             self.reset();
             return false;
         }
-        writes.is_some_and(|(count, _)| count >= TABLE_WATCH_THRESHOLD)
+        writes.is_some_and(|(bytes, _)| bytes >= TABLE_WATCH_BYTES)
     }
 
     /// Goes back to watching objects.
@@ -82,10 +83,10 @@ impl OwnStatusWrites {
         InFlight(self)
     }
 
-    fn expect_echo(&self, version: u64) {
+    fn expect_echo(&self, version: u64, bytes: usize) {
         self.0.send_modify(|state| {
             state.expected_echoes.insert(version);
-            state.writes.get_or_insert_with(|| (0, Instant::now())).0 += 1;
+            state.writes.get_or_insert_with(|| (0, Instant::now())).0 += bytes;
         });
     }
 }
@@ -117,7 +118,9 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         {
             // Record the expected echo before the `put`. If a relist then overwrites the object, it also clears the
             // echo.
-            self.store.own_writes.expect_echo(version);
+            self.store
+                .own_writes
+                .expect_echo(version, machinery::json::serialize(object).len());
             patch["metadata"]["resourceVersion"] = new_version.into();
             let mut patched = object.clone();
             machinery::patch::merge_patch(&mut patched, &patch);
