@@ -149,7 +149,7 @@ async fn warn_of_other_pauses(hub: &Hub, scope: &Scope) {
         .any(|it| meta::annotation(it, fleet_api::recovery::RECOVERED).is_some())
     {
         hub.warn(
-            "a recovery holds the applications that would change a cluster; see `tombolo recovery status`",
+            "a recovery pauses the applications that would change a cluster; see `tombolo recovery status`",
         );
     }
     if scope.subscription.is_some() {

@@ -154,7 +154,7 @@ impl Report {
                         &*plan.name,
                         reason
                             .as_str()
-                            .within(format!("held in {count} cluster(s)"))
+                            .within(format!("not updated in {count} cluster(s)"))
                             .within(&plan.name),
                     ));
                 }
@@ -227,7 +227,7 @@ impl Report {
         let changes = if totals.clusters > 0 {
             totals.sentence()
         } else if !self.holds().is_empty() {
-            "No object would change now, but some clusters would be held.".to_owned()
+            "No object would change now, but some clusters would not be updated.".to_owned()
         } else if self.has_errors {
             "No change was found.".to_owned()
         } else {
@@ -740,10 +740,14 @@ mod tests {
                 count: 1,
                 is_new,
             });
-            assert!(report.conclusion().ends_with("some clusters would be held."));
+            assert!(
+                report
+                    .conclusion()
+                    .ends_with("some clusters would not be updated.")
+            );
             assert_eq!(
                 Vec::from_iter(report.holds().iter().map(|it| it.1.to_string())),
-                ["app: held in 1 cluster(s): its agent is too old"]
+                ["app: not updated in 1 cluster(s): its agent is too old"]
             );
             assert_eq!(report.differs(), is_new);
         }

@@ -174,8 +174,8 @@ pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
         problems.push(problem);
     }
     let summary = (
-        "cluster holds back objects that the hub does not know, if it has any",
-        "clusters hold back objects that the hub does not know, if they have any",
+        "cluster keeps objects that the hub does not know, if it has any",
+        "clusters keep objects that the hub does not know, if they have any",
     );
     if let Some(mut problem) = holding.into_problem(
         Severity::Warning,

@@ -92,7 +92,7 @@ tombolo clusters remove edge-7
 tombolo clusters remove edge-7 --keep-objects"),
     ("clusters pause", "# Keep a fix that is made by hand in one cluster
 tombolo clusters pause edge-7 --for 4h --reason hotfix
-# Hold one application in a region
+# Pause one application in a region
 tombolo clusters pause -l region=eu --subscription web"),
     ("clusters upgrade", "tombolo clusters upgrade --image registry.example.com/tombolo:0.6.0 -l env=staging"),
     ("clusters resume", "tombolo clusters resume edge-7"),

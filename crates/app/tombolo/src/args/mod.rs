@@ -118,7 +118,7 @@ pub(crate) enum Command {
     /// Some seeds deliver from Git instead, with random commits, reverts and force-pushes. When a Source is
     /// Ready, each of its clusters must have exactly what a fresh build of its commit gives.
     ///
-    /// Exit code 0 means that every invariant held. Otherwise the seed, the violation, the faults and the command that
+    /// Exit code 0 means that no invariant was violated. Otherwise the seed, the violation, the faults and the command that
     /// replays the run are printed.
     Sim(SimArgs),
     /// Serve a simulated EdgeX from memory, to try `tombolo iot` without one.

@@ -115,7 +115,7 @@ fn each_cluster_gets_only_its_directory() {
         &up,
         "plan -f deploy --subscription shop",
         1,
-        &["overlays/prod does not exist", "would be held"],
+        &["overlays/prod does not exist", "would not be updated"],
     );
     git(&up, "-C deploy reset --hard");
 

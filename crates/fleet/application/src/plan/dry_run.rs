@@ -338,7 +338,7 @@ fn awaited_change_sets(after: &Value, hub_objects: &HubObjects) -> Vec<Note> {
     };
     let sets = change_set::state(after, &related, &objects_in_set, &was_complete).incomplete;
     sets.iter()
-        .map(|set| Note::Remark(format!("These changes would be held: {set}.")))
+        .map(|set| Note::Remark(format!("These changes would wait: {set}.")))
         .collect()
 }
 

@@ -469,7 +469,7 @@ fn reports_an_awaited_change_set() {
     fleet.template(&web);
     fleet.hub_objects.feeds.insert(Feed::from_object(&web));
     let waits =
-        "These changes would be held: change set x/2 is missing 1 object(s); it has Deployment shop/web.";
+        "These changes would wait: change set x/2 is missing 1 object(s); it has Deployment shop/web.";
     assert_eq!(notes(&fleet.plan()), [waits]);
     for key in [annotations::CHANGE_SET, annotations::COMPLETED_CHANGE_SETS] {
         fleet.hub_objects.subscriptions = vec![Arc::new(json!({"metadata": {"annotations": {key: "x/2"}}}))];

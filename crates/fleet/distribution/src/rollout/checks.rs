@@ -223,7 +223,7 @@ impl Reconciler<'_> {
         if state.started.is_some_and(|it| self.view.now - START_UP < it) {
             self.waiting_for = Some(format!("the check {query:?}: {problem}"));
         } else {
-            self.check_problem = Some(format!("the check {query:?} holds wave {name}: {problem}"));
+            self.check_problem = Some(format!("the check {query:?} blocks wave {name}: {problem}"));
         }
         // A new fleet gets its first version before search has a history, so the success time starts over.
         if self.state.stable.is_none() {

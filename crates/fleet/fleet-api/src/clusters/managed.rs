@@ -171,7 +171,7 @@ pub struct RetainedData {
     pub uid: String,
     /// The Subscription that delivered it, as `NAMESPACE/NAME`, or only its name if that is all that the cluster knows.
     pub subscription: String,
-    /// When it is deleted. Unset if it is held, or if a rollback left it and it stays until a later revision drops it.
+    /// When it is deleted. Unset if it must stay, or if a rollback left it and it stays until a later revision drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
     /// The Subscription that needs it, or may take it over or replace it.

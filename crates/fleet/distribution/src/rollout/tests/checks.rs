@@ -75,7 +75,7 @@ fn an_incomplete_answer_holds_the_wave_and_a_tolerated_failure_is_remembered() {
     assert!(
         fleet
             .condition("Progressing")
-            .ends_with("holds wave wave-1: b is not synchronized")
+            .ends_with("blocks wave wave-1: b is not synchronized")
     );
     assert_eq!(fleet.rollout()["status"]["waves"][1]["serving"], 1);
     fleet.search = Default::default();
