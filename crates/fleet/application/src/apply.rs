@@ -152,13 +152,20 @@ impl Step {
     }
 
     async fn write(&self, hub: &Hub, tracking: &Tracking) -> Result<WriteResult, Error> {
-        let is_client_side = *tracking == Tracking::Annotation;
-        let live = if is_client_side {
-            self.desired.live(hub).await?
-        } else {
-            None
-        };
-        write(hub, &self.desired, live.as_ref(), Some(tracking), DryRunMode::No).await
+        let over = |live| write(hub, &self.desired, live, Some(tracking), DryRunMode::No);
+        if *tracking != Tracking::Annotation {
+            return over(None).await;
+        }
+        // What the dry run has not found is read again only if somebody has created it since.
+        if self.live.is_none() {
+            match over(None).await {
+                Err(Error::Client(error))
+                    if error.request_error().is_some_and(|it| it.is_already_exists()) => {}
+                result => return result,
+            }
+        }
+        let live = self.desired.live(hub).await?;
+        over(live.as_ref()).await
     }
 }
 

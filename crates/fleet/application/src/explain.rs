@@ -396,7 +396,8 @@ fn conclusion(object: &Value, decision: &Decision<'_>) -> String {
 /// Returns the problems of a Subscription's content, which are independent of its placement.
 fn content_problems(object: &Value) -> Vec<String> {
     let frozen = meta::annotation(object, annotations::FROZEN_BY).filter(|sets| !sets.is_empty());
-    let frozen = frozen.map(|sets| format!("Edits are held until these change sets are complete: {sets}."));
+    let frozen = frozen.map(|sets| format!("Edits wait until these change sets are complete: {sets}."));
+    let frozen = frozen.or(fleet_api::change_set::interrupted(object).map(|it| format!("Edits wait: {it}.")));
     let message = |kind: &str, status: &str| {
         let mut conditions = object["status"]["conditions"].as_array()?.iter();
         conditions.find(|it| it["type"] == kind && it["status"] == status)?["message"].as_str()

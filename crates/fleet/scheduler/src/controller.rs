@@ -680,8 +680,16 @@ impl<'a> Scheduler<'a> {
                 if let Some(Bind { count, note, .. }) = &write.binding {
                     if *count > 0 {
                         let reference = cached.reference(key);
-                        self.recorder
-                            .record(&reference, EventType::Normal, reasons::SCHEDULED, note);
+                        if cached
+                            .parsed
+                            .as_ref()
+                            .is_ok_and(|it| it.bound.clusters.is_empty())
+                        {
+                            self.recorder.record_routine(&reference, reasons::SCHEDULED, note);
+                        } else {
+                            self.recorder
+                                .record(&reference, EventType::Normal, reasons::SCHEDULED, note);
+                        }
                     }
                     tracing::info!(namespace = %key.namespace, name = %key.name, clusters = count, "bound");
                 }

@@ -94,6 +94,29 @@ pub(crate) enum Job {
     EarlierApplications,
 }
 
+impl Job {
+    /// Each root, all other Subscriptions, and the templates take turns in the queue, so that a large root delays no other
+    /// commit. The names of a root's Subscriptions, Bases and Descriptions start with `ROOT.`.
+    fn group(&self) -> String {
+        match self {
+            Self::Subscription(key)
+            | Self::Base(key)
+            | Self::Description(key)
+            | Self::Status(key)
+            | Self::Inventory(key)
+            | Self::Templates(key)
+            | Self::RestorePayloads(key)
+            | Self::Revisions(key)
+            | Self::Values(key)
+            | Self::SubscriptionPauses(key) => key.name.split_once('.').map_or("", |it| it.0).to_owned(),
+            Self::Manifest(_) | Self::Chart(_) | Self::TemplateStatus(_) => "/templates".to_owned(),
+            Self::Payloads | Self::Policy(_) | Self::ClusterPause(_) | Self::EarlierApplications => {
+                String::new()
+            }
+        }
+    }
+}
+
 pub(crate) struct Delivery {
     shared: Arc<Shared>,
     sealer: Arc<Sealer>,
@@ -153,7 +176,10 @@ pub(crate) async fn run(
         base: Duration::from_millis(20),
         max: Duration::from_secs(30),
     };
-    let queue = shared.context.queue("deployer", options());
+    let queue = shared
+        .context
+        .queue("deployer", options())
+        .with_groups(Job::group);
     let payload_indexes = PayloadIndexes::new(shared.cache(&fleet_api::payloads::PAYLOADS));
     let indexes = Indexes::new(shared, Arc::clone(&payload_indexes)).await;
     let delivery = Delivery {

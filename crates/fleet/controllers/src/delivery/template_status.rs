@@ -10,6 +10,7 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::revision::version::Version;
+use distribution::rows::DescriptionRow;
 use distribution::status::{self, template};
 use fleet_api::apps::Manifest;
 use fleet_api::resolver::Resolver;
@@ -32,12 +33,18 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_FEED: Duration = Duration::from_millis(15);
 /// A status that [only reports progress](template::is_progress) waits this many times as long.
 const PROGRESS_SLOWDOWN: u32 = 10;
+/// It also waits at least this long, in which most deliveries end.
+const MIN_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Returns how long the status of a Subscription's templates waits for further changes.
 pub(super) fn delay(subscription: &Value) -> Duration {
     let feeds = apps::Subscription::view(subscription).spec().feeds().len();
     (INTERVAL_PER_FEED * u32::try_from(feeds).unwrap_or(u32::MAX)).min(MAX_INTERVAL)
+}
+
+fn feed_of(manifest: &Value) -> Feed {
+    Feed::from_object(Manifest::view(manifest).template())
 }
 
 /// The templates whose jobs are queued.
@@ -125,7 +132,7 @@ impl Delivery {
                     .max()
                     .unwrap_or_default();
                 now + (longest * PROGRESS_SLOWDOWN)
-                    .min(MAX_INTERVAL)
+                    .clamp(MIN_PROGRESS_INTERVAL, MAX_INTERVAL)
                     .saturating_sub(INTERVAL)
             });
             if due > now {
@@ -167,7 +174,7 @@ impl Delivery {
 
         let mut users = BTreeMap::<ObjectKey, (Arc<Value>, Vec<usize>)>::new();
         for (index, manifest) in manifests.iter().enumerate() {
-            for user in self.users_of(manifest) {
+            for user in self.possible_users_of(manifest) {
                 users
                     .entry(ObjectKey::from_object(&user))
                     .or_insert((user, Vec::new()))
@@ -176,15 +183,16 @@ impl Delivery {
             }
         }
         let mut folded = Vec::from_iter(manifests.iter().map(|_| Vec::new()));
-        for (user, indexes) in users.into_values() {
+        for (user, mut indexes) in users.into_values() {
+            let feeds = BTreeSet::from_iter(Feed::all_from_spec(&user).iter().map(Feed::identity_text));
+            indexes.retain(|it| feeds.contains(&feed_of(&manifests[*it]).identity_text()));
             self.with_status_view(&user, |view| {
                 let (rendered, clusters) = (self.rendered_namespaces(view), status::Clusters::new(view));
-                let lookups = template::Lookups {
-                    is_rendered: &|namespace| rendered.contains(namespace),
-                    description: &|row| self.description_of(row),
-                };
+                let is_rendered = |namespace: &str| rendered.contains(namespace);
+                let description = |row: &DescriptionRow| self.description_of(row);
+                let mut lookups = template::Lookups::new(&is_rendered, &description);
                 for index in indexes {
-                    folded[index].push(template::fold(&clusters, &manifests[index], lookups));
+                    folded[index].push(template::fold(&clusters, &manifests[index], &mut lookups));
                 }
             });
         }
@@ -197,12 +205,19 @@ impl Delivery {
 
     /// Returns the Subscriptions that deliver a Manifest.
     fn users_of(&self, manifest: &Value) -> Vec<Arc<Value>> {
-        let feed = Feed::from_object(Manifest::view(manifest).template());
+        let (feed, mut users) = (feed_of(manifest), self.possible_users_of(manifest));
+        users.retain(|it| apps::Subscription::view(it).has_feed(&feed));
+        users
+    }
+
+    /// Also returns those whose feed is of another API group, which spares a search of their feeds.
+    fn possible_users_of(&self, manifest: &Value) -> Vec<Arc<Value>> {
+        let feed = feed_of(manifest);
         let mut users = self.indexes().subscriptions.find(&feed_key(&feed));
         users.retain(|it| {
             !meta::is_deleting(it)
                 && self.tenancy().may_hold(meta::namespace(it), &feed)
-                && Resolver::new(it).delivers(&feed, manifest)
+                && Resolver::new(it).reads(manifest)
         });
         users
     }

@@ -17,6 +17,7 @@ use fleet_api::apps::Manifest;
 use fleet_api::apps::Subscription;
 use fleet_api::change_set::{Hold, UNFINISHED, completed, count, from_object};
 use fleet_api::{apps, reasons};
+use machinery::conditions::condition;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -134,7 +135,11 @@ impl ChangeSetState {
 
     /// Records the state on the Subscription, for the scheduler and later reconciles, and emits events.
     pub(crate) fn plan(&self, subscription: &Value, plan: &mut Plan) {
-        let frozen: Vec<&str> = self.incomplete.iter().map(|it| &*it.set).collect();
+        let mut frozen: Vec<&str> = self.incomplete.iter().map(|it| &*it.set).collect();
+        // A command awaits the record of its own freeze only on a Subscription that the controllers have reported on.
+        if condition(subscription, reasons::APPLIED).is_none() {
+            frozen.retain(|it| Hold::parse(it).is_none());
+        }
         let completed: Vec<&str> = self.completed.iter().map(|it| &**it).collect();
         let mut patch = json!({});
         for (key, sets) in [(FROZEN_BY, frozen), (COMPLETED_CHANGE_SETS, completed)] {
@@ -163,6 +168,22 @@ mod tests {
     use fleet_api::annotations::CHANGE_SET;
 
     use super::*;
+
+    #[test]
+    fn a_command_s_freeze_is_recorded_only_once_the_subscription_has_a_status() {
+        for (conditions, is_recorded) in [(json!([]), false), (json!([{"type": reasons::APPLIED}]), true)] {
+            let annotations = json!({CHANGE_SET: Hold::from("apply-1").change_set("uid")});
+            let subscription =
+                json!({"metadata": {"annotations": annotations}, "status": {"conditions": conditions}});
+            let (state, mut plan) = (
+                state(&subscription, &[], &|_| Vec::new(), &|_| false),
+                Plan::default(),
+            );
+            state.plan(&subscription, &mut plan);
+            assert!(state.is_frozen() && fleet_api::change_set::is_frozen(&subscription));
+            assert_eq!(plan.has_writes(), is_recorded);
+        }
+    }
 
     /// Parses `Kind name set`. A Deployment is wrapped in a Manifest.
     fn object(text: &str) -> Arc<Value> {

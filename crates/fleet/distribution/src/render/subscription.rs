@@ -64,7 +64,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     }
     if is_new {
         let note = format!("finalizer {} added", finalizers::APP);
-        plan.push(Action::normal(subscription, reasons::FINALIZER_INJECTED, note));
+        plan.push(Action::routine(subscription, reasons::FINALIZER_INJECTED, note));
     }
     view.change_sets.plan(subscription, &mut plan);
     if let Some(error) = settle::validation_error(subscription) {
@@ -129,7 +129,7 @@ pub fn plan(view: &View<'_>) -> Plan {
             meta::namespaced_name(subscription),
             bound.len()
         );
-        plan.push(Action::normal(subscription, reasons::SYNCED, note));
+        plan.push(Action::routine(subscription, reasons::SYNCED, note));
     }
     plan
 }

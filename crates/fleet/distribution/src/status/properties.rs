@@ -73,19 +73,22 @@ fn plans(rows: &[Arc<DescriptionRow>], descriptions: &[Arc<Value>], offline: usi
         dependency_problem: None,
         now: Timestamp::UNIX_EPOCH,
     };
-    let lookups = template::Lookups {
-        is_rendered: &|namespace| namespace != "ns-4",
-        description: &|row| {
-            descriptions
-                .iter()
-                .find(|it| *meta::namespace(it) == *row.namespace)
-                .cloned()
-        },
+    let reads = std::cell::RefCell::new(std::collections::BTreeSet::new());
+    let description = |row: &DescriptionRow| {
+        assert!(
+            reads.borrow_mut().insert(row.namespace.to_string()),
+            "a Description is read again"
+        );
+        descriptions
+            .iter()
+            .find(|it| *meta::namespace(it) == *row.namespace)
+            .cloned()
     };
+    let mut lookups = template::Lookups::new(&|namespace| namespace != "ns-4", &description);
     let clusters = Clusters::new(&view);
     let for_templates = templates(2).map(|it| {
         let manifest = json!({"metadata": {"name": "m", "generation": 1}, "template": it});
-        template::plan(&manifest, &[template::fold(&clusters, &manifest, lookups)])
+        template::plan(&manifest, &[template::fold(&clusters, &manifest, &mut lookups)])
     });
     (
         for_templates.into_iter().chain([plan(&view)]).collect(),

@@ -11,7 +11,7 @@ use fleet_api::cause::Reason;
 use fleet_api::kstatus::{self, Health, RECONCILING, STALLED};
 use fleet_api::{annotations, apps};
 use machinery::json::{items, text};
-use machinery::meta;
+use machinery::{ObjectKey, meta};
 use serde_json::{Value, json};
 
 use super::clusters::Group;
@@ -155,17 +155,51 @@ fn in_group(
     }
 }
 
-/// What folding reads beyond the rows.
-#[derive(Clone, Copy)]
+/// What folding reads beyond the rows. It serves all templates of a Subscription, and reads each Description once.
 pub struct Lookups<'a> {
-    /// Returns whether the Descriptions in a cluster namespace have the current templates.
-    pub is_rendered: &'a dyn Fn(&str) -> bool,
-    /// Returns the Description of a row. Only the worst cluster's is read.
-    pub description: &'a dyn Fn(&DescriptionRow) -> Option<Arc<Value>>,
+    is_rendered: &'a dyn Fn(&str) -> bool,
+    description: &'a dyn Fn(&DescriptionRow) -> Option<Arc<Value>>,
+    /// The observed statuses, by Description and by the identity of their objects.
+    observed: BTreeMap<ObjectKey, BTreeMap<String, Value>>,
+}
+
+impl<'a> Lookups<'a> {
+    /// `is_rendered` returns whether the Descriptions in a cluster namespace have the current templates. `description`
+    /// is asked only for the worst cluster of a template.
+    pub fn new(
+        is_rendered: &'a dyn Fn(&str) -> bool,
+        description: &'a dyn Fn(&DescriptionRow) -> Option<Arc<Value>>,
+    ) -> Self {
+        Self {
+            is_rendered,
+            description,
+            observed: BTreeMap::new(),
+        }
+    }
+
+    fn observed_status(&mut self, row: &DescriptionRow, feed: &Feed) -> Option<&Value> {
+        let all = self
+            .observed
+            .entry(ObjectKey::new(&*row.namespace, &*row.name))
+            .or_insert_with(|| {
+                let description = (self.description)(row).unwrap_or_default();
+                let current = super::jobs::of_current_run(&description);
+                let (entries, mut all) = (
+                    Description::view(&current).status().manifest_statuses(),
+                    BTreeMap::new(),
+                );
+                for entry in entries.iter() {
+                    all.entry(entry.feed().identity_text())
+                        .or_insert_with(|| entry.observed_status().clone());
+                }
+                all
+            });
+        all.get(&feed.identity_text())
+    }
 }
 
 /// Folds a template's status over a Subscription's clusters.
-pub fn fold(clusters: &Clusters<'_>, manifest: &Value, lookups: Lookups<'_>) -> Folded {
+pub fn fold(clusters: &Clusters<'_>, manifest: &Value, lookups: &mut Lookups<'_>) -> Folded {
     let template = Manifest::view(manifest).template();
     let feed = Feed::from_object(template);
     let was_observed = observed_generation(manifest) == meta::generation(manifest);
@@ -223,15 +257,11 @@ pub fn fold(clusters: &Clusters<'_>, manifest: &Value, lookups: Lookups<'_>) -> 
                 .descriptions
                 .iter()
                 .find(|it| it.state.same_object(&feed).is_some());
-            let description = row.and_then(|it| (lookups.description)(it));
-            let description = description.as_deref().map(super::jobs::of_current_run);
-            let entry = description
-                .as_deref()
-                .and_then(|it| Description::view(it).status_of(&feed));
+            let observed = row.and_then(|it| lookups.observed_status(it, &feed));
             Folded {
                 message: causes.to_text(clusters.bound()),
                 is_current: all.iter().all(|it| it.0.is_current),
-                ..in_group(*key, Some(entry.map_or(&Value::Null, |it| it.observed_status())))
+                ..in_group(*key, Some(observed.unwrap_or(&Value::Null)))
             }
         }
         _ if clusters.bound() == 0 => Folded::unknown("not bound to any cluster"),
@@ -280,12 +310,14 @@ fn observed_generation(manifest: &Value) -> i64 {
         .unwrap_or(0)
 }
 
-/// Returns whether a [`plan`] only reports progress: the template was reconciling and still is, so no waiting tool would stop.
+/// Returns whether a [`plan`] only reports progress: the template was reconciling or new, and still is reconciling, so no
+/// waiting tool would stop.
 pub fn is_progress(manifest: &Value, plan: &Plan) -> bool {
     let is_reconciling = |it: &Value| {
         kstatus::fleet_status(it).is_some_and(|it| health::with_status(&it, RECONCILING, "True").is_some())
     };
-    matches!(&plan.actions[..], [Action::Patch { patch, .. }] if is_reconciling(patch) && is_reconciling(manifest))
+    let is_new = kstatus::fleet_status(manifest).is_none();
+    matches!(&plan.actions[..], [Action::Patch { patch, .. }] if is_reconciling(patch) && (is_new || is_reconciling(manifest)))
 }
 
 /// Stores on a Manifest the worst of its Subscriptions' statuses, or removes the status if nothing delivers it.
@@ -321,6 +353,19 @@ pub fn plan(manifest: &Value, subscriptions: &[Folded]) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_status_that_is_still_reconciling_is_progress() {
+        let manifest = |status: &Option<Value>| json!({"metadata": {"annotations": {annotations::STATUS: status.as_ref().map(Value::to_string)}}});
+        let with = |kind: &str| Some(json!({"conditions": [{"type": kind, "status": "True"}]}));
+        let states = [None, with(RECONCILING), with(STALLED), Some(json!({}))];
+        for (from, old) in states.iter().map(manifest).enumerate() {
+            for (to, new) in states.iter().map(manifest).enumerate() {
+                let plan = Plan::from_iter([Action::patch(&apps::MANIFESTS, &old, new)]);
+                assert_eq!(is_progress(&old, &plan), from <= 1 && to == 1, "{from} to {to}");
+            }
+        }
+    }
 
     #[test]
     fn scaled_counts_look_complete_only_if_the_cluster_is() {

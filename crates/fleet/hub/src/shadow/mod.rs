@@ -99,6 +99,7 @@ pub struct Shadow {
     subscriptions: subscriptions::Subscriptions,
     /// Which users may get or patch all Subscriptions.
     fleet_wide: extension::delegated::cache::Cache<()>,
+    grants: extension::delegated::cache::Cache<validate::Grant>,
     env: Env,
     shutdown: CancellationToken,
     /// Serialize edits of a Subscription's feeds, by a hash of its name.
@@ -266,6 +267,7 @@ impl Shadow {
             env,
             shutdown,
             feed_locks: Default::default(),
+            grants: extension::delegated::cache::Cache::default(),
             fleet_wide: extension::delegated::cache::Cache::default(),
         }
     }

@@ -6,6 +6,7 @@
 //! the API server knows more: kinds with no local schema, fields of a newer Kubernetes, and RBAC escalation. What
 //! Kubernetes' rules refuse here, a [member cluster](super::newer) may still accept.
 
+use extension::delegated::cache;
 use fleet_api::annotations::SKIP_VALIDATING;
 use fleet_api::apps::Manifest;
 use http::HeaderValue;
@@ -24,7 +25,30 @@ pub(super) const RBAC: &str = "rbac.authorization.k8s.io";
 const ROLES: ApiResource = ApiResource::namespaced(RBAC, "v1", "roles", "Role");
 const CLUSTER_ROLES: ApiResource = ApiResource::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
 
+/// The permission by which a user may write the templates of a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Grant {
+    Create,
+    SkipAuthorization,
+}
+
 impl Shadow {
+    /// A grant is cached, because an apply asks twice for each object. A refusal is not.
+    async fn grant(&self, ctx: &Context<'_>, create: &Attributes) -> Result<Option<Grant>, ApiError> {
+        let skip = ctx.skip_authorization();
+        let key = cache::key(&[format!("{create:?} {skip:?} {:?}", ctx.user).as_bytes()]);
+        if let Some(grant) = self.grants.get(&key) {
+            return Ok(Some(grant));
+        }
+        for (attributes, grant) in [(create, Grant::Create), (&skip, Grant::SkipAuthorization)] {
+            if self.client.allows(ctx.user, attributes).await? {
+                self.grants.put(key, grant);
+                return Ok(Some(grant));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the object without unknown fields and nulls, and the warnings for the caller. `stored` is the template that it
     /// replaces.
     pub(super) async fn validate(
@@ -35,8 +59,9 @@ impl Shadow {
     ) -> Result<Reply, ApiError> {
         let as_written = |value, warnings| Ok(Reply { value, warnings });
         let create = self.real_create(ctx);
-        let may_create = self.client.allows(ctx.user, &create).await?;
-        let authorized = if may_create || self.client.allows(ctx.user, &ctx.skip_authorization()).await? {
+        let grant = self.grant(ctx, &create).await?;
+        let may_create = grant == Some(Grant::Create);
+        let authorized = if grant.is_some() {
             self.check_escalation(ctx, &object).await
         } else {
             Err(create.forbidden(ctx.user, ""))

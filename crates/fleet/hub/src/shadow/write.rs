@@ -125,6 +125,10 @@ impl Shadow {
         if is_unknown {
             meta::set_annotation(&mut manifest, fleet_api::annotations::UNKNOWN_KIND, "true");
         }
+        // The controllers would add it with a write of their own.
+        if ctx.application.is_some() && self.subscriptions.has_cached(|it| it.content().is_supported()) {
+            manifest["metadata"]["finalizers"] = json!([fleet_api::finalizers::FEED_PROTECTION]);
+        }
         // The plain name may be taken by a kind that owned the plural before.
         let is_free = ctx.mirror.owns_plural
             && !matches!(ctx.mirror.source, Source::Unknown | Source::Member)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clock::MutexExt as _;
 use distribution::Feed;
@@ -27,6 +28,9 @@ const AGGREGATED_STATUS: [&str; 6] = [
     "/status/completedReleases",
     "/status/conditions",
 ];
+
+/// How long the labels of a new Subscription's templates wait for its first Base, which changes them again.
+const FIRST_BASE_DELAY: Duration = Duration::from_secs(5);
 
 impl Delivery {
     pub(super) fn on_subscription(&self, change: &Change) {
@@ -175,12 +179,18 @@ impl Delivery {
             self.enqueue_rollouts([key.clone()]);
         }
         // A template's deletion, labels and status depend on its users.
+        let is_new =
+            old.is_empty() && !is_deleted && !Subscription::view(subscription).status().is_scheduled();
         let mut indexes = self.indexes();
         let templates = indexes.templates();
         for template in affected.into_iter().flat_map(|it| templates.all(it)) {
             let template = &template.get();
             self.enqueue_template_status(template, template_status::delay(subscription));
-            self.queue.add(template_job(template));
+            if is_new && !meta::is_deleting(template) {
+                self.queue.add_after(template_job(template), FIRST_BASE_DELAY);
+            } else {
+                self.queue.add(template_job(template));
+            }
         }
     }
 

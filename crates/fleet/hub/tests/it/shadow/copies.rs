@@ -591,3 +591,44 @@ async fn a_request_sees_a_new_application_and_lists_only_if_the_informer_is_stuc
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_templates_of_an_application_are_created_protected_and_authorized_once() {
+    let mut fixture = Fixture::start().await;
+    let (service, reviews) = (
+        fixture.server.client_service(UserInfo::loopback()),
+        Arc::new(AtomicUsize::new(0)),
+    );
+    let counter = Arc::clone(&reviews);
+    let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
+        counter.fetch_add(
+            request.uri().path().ends_with("/subjectaccessreviews").into(),
+            Ordering::SeqCst,
+        );
+        service.clone().oneshot(request)
+    }));
+    fixture.hub = Hub::new(client, Env::system(), Config::default(), CancellationToken::new());
+    for group in fixture.hub.groups() {
+        fixture.server.add_group(group);
+    }
+    assert!(fixture.hub.shadow().refresh().await);
+    fixture.deliver("prod", CONFIG_MAPS, &config_map(json!({}))).await;
+    let create = async |application: &str, name: &str| {
+        let (mut object, before) = (config_map(json!({})), reviews.load(Ordering::SeqCst));
+        object["metadata"]["name"] = json!(name);
+        assert_eq!(
+            fixture
+                .send_for(application, "POST", CONFIG_MAPS, &object)
+                .await
+                .0,
+            201
+        );
+        let manifest = fixture.manifest(&format!("configmaps.shop.{name}")).await;
+        let is_protected = meta::has_finalizer(&manifest, fleet_api::finalizers::FEED_PROTECTION);
+        (is_protected, reviews.load(Ordering::SeqCst) - before)
+    };
+    assert_eq!(create("prod", "a").await, (true, 0));
+    assert_eq!(create("", "b").await, (false, 0));
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert_eq!(create("prod", "c").await, (true, 1));
+}
