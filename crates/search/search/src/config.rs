@@ -26,7 +26,7 @@ pub struct Config {
     pub allow_unsafe_kubeconfigs: bool,
     /// Authorize each query by cluster, namespace and resource.
     pub authorize_objects: bool,
-    /// The number of changes that a watch can resume across. Default 100,000.
+    /// The most changes that a watch can resume across. Default 100,000.
     pub journal_length: u64,
     /// How much history is kept; none if its age is zero. Default 7 days and 1 GiB.
     pub history: Retention,

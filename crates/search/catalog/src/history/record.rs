@@ -280,8 +280,24 @@ fn class_of_update(mut old: Value, mut new: Value) -> Option<RetentionClass> {
     } else if old_status != new_status {
         // Count this as a status change even if the generation changed too. In a resource without a status
         // subresource, a status update also raises the generation.
-        Some(RetentionClass::Status)
+        (has_hidden_change || !is_implied(&new, [old_status, new_status])).then_some(RetentionClass::Status)
     } else {
         has_hidden_change.then_some(RetentionClass::Content)
     }
+}
+
+/// Returns whether a change of the status only repeats what other changes say: it acknowledges a generation, or it is that
+/// of a ReplicaSet, which sums up its pods for its controller.
+fn is_implied(object: &Value, statuses: [Option<Value>; 2]) -> bool {
+    let is_managed_replica_set = (meta::api_version(object), meta::kind(object)) == ("apps/v1", "ReplicaSet")
+        && meta::controller(object).is_some();
+    let [old, new] = statuses.map(|mut status| {
+        if let Some(Value::Object(fields)) = &mut status {
+            fields.retain(|key, _| {
+                key == "conditions" || !is_managed_replica_set && key != "observedGeneration"
+            });
+        }
+        status
+    });
+    old == new
 }

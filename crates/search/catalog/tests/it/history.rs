@@ -217,7 +217,18 @@ pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn C
 pub(crate) async fn separates_content_from_status_and_heartbeats(catalog: &dyn Catalog) {
     let versions = |n: i64| {
         let lease = |spec| json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": spec});
+        let replica_set = |is_owned: bool, status| {
+            let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "1", "controller": is_owned});
+            json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"ownerReferences": [owner]}, "status": status})
+        };
         let objects = [
+            ("observed", json!({"status": {"observedGeneration": n}})),
+            ("counted", replica_set(true, json!({"replicas": n}))),
+            (
+                "failed",
+                replica_set(true, json!({"conditions": [{"reason": n}]})),
+            ),
+            ("bare", replica_set(false, json!({"replicas": n}))),
             ("version", json!({"metadata": {"managedFields": [n]}})),
             ("renewed", lease(json!({"renewTime": n}))),
             (
@@ -248,7 +259,7 @@ pub(crate) async fn separates_content_from_status_and_heartbeats(catalog: &dyn C
     assert_eq!(changes(catalog, "", ALL_TIME).await, content);
     assert_eq!(
         changes(catalog, "", WITH_STATUS).await,
-        format!("Changed status, {content}")
+        format!("Changed failed, Changed bare, Changed status, {content}")
     );
 }
 

@@ -5,6 +5,7 @@ mod cluster;
 pub(crate) mod endpoint;
 mod filter;
 mod health;
+mod journal;
 pub(crate) mod member;
 mod metrics;
 pub(crate) mod report;
@@ -376,12 +377,9 @@ impl Manager {
 
     async fn run_maintenance(&self) {
         self.clusters.ready().await;
+        let mut samples = journal::Samples::default();
         for round in 0_u64..=u64::MAX {
-            let mut result = self
-                .shared
-                .catalog
-                .compact(self.shared.config.journal_length)
-                .await;
+            let mut result = self.compact(&mut samples).await;
             if result.is_ok() && round.is_multiple_of(10) {
                 result = self.purge_orphans().await;
             }
@@ -393,6 +391,14 @@ impl Manager {
             }
             tokio::time::sleep(MAINTENANCE_PERIOD).await;
         }
+    }
+
+    async fn compact(&self, samples: &mut journal::Samples) -> Result<(), catalog::Error> {
+        let (catalog, config) = (&self.shared.catalog, &self.shared.config);
+        let newest = *catalog.journal_range().await?.end();
+        catalog
+            .compact(samples.length(config, newest, tokio::time::Instant::now()))
+            .await
     }
 
     async fn trim_history(&self) -> Result<(), catalog::Error> {
