@@ -27,6 +27,7 @@ mod scale;
 mod search;
 mod servers;
 mod tunnels;
+mod writes;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -78,6 +79,9 @@ fn main() -> ExitCode {
             folders().and_then(|(realkube, scratch)| runtime.block_on(pairs::run(parts, &realkube, &scratch)))
         }
         ["fleet", parts @ ..] => runtime.block_on(the_fleet(parts)),
+        ["soak", commits @ ..] => folders().and_then(|(realkube, scratch)| {
+            runtime.block_on(fleet::monorepo::soak::run(commits, &realkube, &scratch))
+        }),
         ["pools", parts @ ..] => runtime.block_on(the_pools(parts)),
         ["edge", size @ ..] => runtime.block_on(the_edge(size)),
         ["raven", parts @ ..] => runtime.block_on(the_pod_network(parts)),
@@ -85,7 +89,7 @@ fn main() -> ExitCode {
         ["iot", size @ ..] => runtime.block_on(the_devices(size)),
         ["search", parts @ ..] => runtime.block_on(the_search(parts)),
         _ => Err(anyhow::anyhow!(
-            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], pairs [PART…], search [PART…], edge [small], pools [small], raven [small], iot [small], console [small], tunnels [CLUSTERS], hop"
+            "known benchmarks: api [SERVER…] [PHASE…], fleet [PART…], pairs [PART…], search [PART…], edge [small], pools [small], raven [small], iot [small], console [small], tunnels [CLUSTERS], soak [COMMITS], hop"
         )),
     };
     match outcome {

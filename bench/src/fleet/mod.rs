@@ -7,7 +7,7 @@
 
 mod binding;
 pub(crate) mod data;
-mod monorepo;
+pub(crate) mod monorepo;
 mod overrides;
 mod placing;
 mod repositories;

@@ -278,27 +278,7 @@ async fn report_statuses(client: &Client, size: Size) -> anyhow::Result<u64> {
     Ok(sent as u64)
 }
 
-/// The write requests that the API server has answered, failed ones too, but for its own Lease. Only
-/// the series that contain `label` count.
+/// Counts the writes in the series that contain `label`.
 async fn writes(client: &Client, label: &str) -> anyhow::Result<u64> {
-    let response = client
-        .request(http::Request::get("/metrics").body(Vec::new())?)
-        .await?;
-    let is_write = |line: &&str| {
-        line.starts_with("apiserver_request_total{")
-            && line.contains(label)
-            && !line.contains("resource=\"leases\"")
-            && ["POST", "PUT", "PATCH", "APPLY", "DELETE"]
-                .iter()
-                .any(|verb| line.contains(&format!("verb=\"{verb}\"")))
-    };
-    let lines = std::str::from_utf8(response.body())?.lines().filter(is_write);
-    let total = lines
-        .map(|line| line.rsplit(' ').next().unwrap_or_default().parse::<u64>())
-        .sum::<Result<u64, _>>()?;
-    ensure!(
-        total > 0 || !label.is_empty(),
-        "the API server's metrics count no write"
-    );
-    Ok(total)
+    crate::writes::count(client, |series| series.contains(label)).await
 }

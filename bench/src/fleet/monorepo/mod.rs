@@ -8,6 +8,7 @@ mod peer;
 mod repository;
 mod root;
 mod scale;
+pub(crate) mod soak;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};

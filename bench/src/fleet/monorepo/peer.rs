@@ -217,6 +217,21 @@ impl<'a> Side<'a> {
             .sum()
     }
 
+    /// Counts the stored and the failed writes, without those of the delivered objects and their ReplicaSets.
+    async fn writes(&self) -> anyhow::Result<u64> {
+        let others = [
+            "dry_run=\"All\"",
+            "group=\"authorization.k8s.io\"",
+            "group=\"shadow\"",
+            "group=\"apps\"",
+            "resource=\"configmaps\"",
+        ];
+        crate::writes::count(&self.client, |series| {
+            !others.iter().any(|it| series.contains(it))
+        })
+        .await
+    }
+
     /// Measures the first sync, which `create` starts, and a commit, which `notify` announces.
     async fn measure(
         &self,
@@ -254,18 +269,23 @@ impl<'a> Side<'a> {
         sync: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
         let part = |name| servers::processor_seconds(self.server.pid(name)?);
+        let writes = self.writes().await?;
         let (before, api, etcd, start) = (self.cpu()?, part("api")?, part("etcd")?, Instant::now());
         sync.await?;
         figures.add(
             format!("{title}: all are ready, s"),
             start.elapsed().as_secs_f64(),
         );
+        let own = settle(|| self.cpu()).await? - before;
+        let (api, etcd) = (part("api")? - api, part("etcd")? - etcd);
+        figures.add("… CPU time of all processes, s", own + api + etcd);
+        figures.add("… that of the controllers, with child processes, s", own);
+        figures.add("… that of kube-apiserver, s", api);
+        figures.add("… that of etcd, s", etcd);
         figures.add(
-            "… CPU time with child processes, s",
-            settle(|| self.cpu()).await? - before,
+            "… writes for each application",
+            (self.writes().await? - writes) as f64 / self.count as f64,
         );
-        figures.add("… that of kube-apiserver, s", part("api")? - api);
-        figures.add("… that of etcd, s", part("etcd")? - etcd);
         Ok(())
     }
 }

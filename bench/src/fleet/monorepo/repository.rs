@@ -101,6 +101,12 @@ impl Repository {
         )?)
     }
 
+    pub(super) fn remove_application(&self, application: usize) -> anyhow::Result<()> {
+        Ok(std::fs::remove_dir_all(
+            self.work_tree.join(directory(application)),
+        )?)
+    }
+
     /// Writes a kustomization of a ConfigMap and a Deployment, which both have the application's name.
     /// Its pods name their node, because the simulated member schedules only a few hundred.
     pub(super) fn write_kustomization(&self, application: usize, replicas: usize) -> anyhow::Result<()> {

@@ -32,6 +32,8 @@ pub struct MemberConfig {
     pub token: String,
     /// See [`Settings::encryption_config`]. Delivered Secrets are stored in the member's data directory too.
     pub encryption_config: Option<PathBuf>,
+    /// See [`Settings::event_ttl`].
+    pub event_ttl: Option<std::time::Duration>,
     /// Whether the deployer gets all RBAC permissions, as with `join --allow-all`.
     pub allow_all: bool,
     /// The hub's Helm, whose binary and limits its agent shares.
@@ -62,6 +64,7 @@ pub async fn start_member(
         Some(Arc::new(SimulatedPods)),
         &Settings {
             encryption_config: config.encryption_config.clone(),
+            event_ttl: config.event_ttl,
             ..Settings::default()
         },
         planes,

@@ -136,6 +136,7 @@ impl ControlPlane {
         let front_proxy = ServingCertificate::new(&pki.front_proxy)?;
         let bootstrap = Bootstrap {
             components,
+            event_ttl: settings.event_ttl,
             front_proxy: Some(front_proxy.clone()),
             ..Bootstrap::from_pki(&pki, address)
         };

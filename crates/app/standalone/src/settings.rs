@@ -11,6 +11,8 @@ pub struct Settings {
     pub member_label_prefixes: Vec<String>,
     /// The controllers' `--admin-namespaces`.
     pub admin_namespaces: Option<Vec<String>>,
+    /// See [`apiserver::bootstrap_policy::Bootstrap::event_ttl`].
+    pub event_ttl: Option<std::time::Duration>,
     /// The OpenID Connect provider whose tokens are accepted.
     pub oidc: Option<OidcConfig>,
     /// The audit log.

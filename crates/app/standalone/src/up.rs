@@ -340,6 +340,7 @@ async fn start_members(
                 .collect(),
             token: token.clone(),
             encryption_config: config.settings.encryption_config.clone(),
+            event_ttl: config.settings.event_ttl,
         };
         let connector = HttpsHub {
             url: hub_plane.url.clone(),

@@ -60,7 +60,7 @@ fn replace(page: &str, command: &str, section: &str) -> Option<String> {
 fn each_benchmark_replaces_only_its_own_section() {
     let mut page = std::fs::read_to_string(PAGE).unwrap();
     let headings = page.matches("\n#").count();
-    for command in "api fleet tunnels hop helm search edge pools raven iot console"
+    for command in "api fleet tunnels hop helm search edge pools raven iot console soak"
         .split(' ')
         .chain([
             "fleet teams",

@@ -230,6 +230,7 @@ impl Member {
             allow_all: false,
             helm: helm::Helm::default(),
             encryption_config: None,
+            event_ttl: None,
             name: name.to_owned(),
             nodes: 2,
             labels: BTreeMap::from([("demo".to_owned(), "nginx".to_owned())]),

@@ -109,7 +109,7 @@ pub(crate) struct BackupScheduleArgs {
         env = "TOMBOLO_BACKUP_INTERVAL",
         value_name = "DURATION"
     )]
-    #[arg(default_value = "6h", value_parser = backup_interval, requires = "dir")]
+    #[arg(default_value = "6h", value_parser = positive_duration, requires = "dir")]
     interval: Duration,
     /// The number of backups to keep. Older ones are deleted once a new one is complete.
     #[arg(long = "backup-keep", env = "TOMBOLO_BACKUP_KEEP", value_name = "N")]
@@ -128,7 +128,7 @@ fn feature_gates(text: &str) -> Result<String, gates::GateError> {
     gates::parse(text, &gates::KNOWN).map(|_| text.to_owned())
 }
 
-fn backup_interval(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn positive_duration(text: &str) -> Result<Duration, &'static str> {
     machinery::duration::parse(text)
         .and_then(|it| Duration::try_from(it).ok())
         .filter(|it| it.as_secs() > 0)

@@ -1,11 +1,12 @@
 //! The control plane flags of `up`. Those that kube-apiserver also has use its names.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use clap::Args;
 use standalone::Settings;
 
-use super::local::{EncryptionArgs, MemberPolicyArgs};
+use super::local::{EncryptionArgs, MemberPolicyArgs, positive_duration};
 use super::security::{AuditArgs, OidcArgs};
 
 #[derive(Debug, Args)]
@@ -18,6 +19,9 @@ pub(crate) struct ControlPlaneArgs {
     /// --tls-cert-file has that name too. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_name)]
     tls_san: Vec<String>,
+    /// How long Events are kept, also in simulated member clusters.
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = positive_duration)]
+    event_ttl: Duration,
     #[command(flatten)]
     pub(crate) tls: tombolo_node::tls::TlsArgs,
     #[command(flatten)]
@@ -32,6 +36,7 @@ impl From<ControlPlaneArgs> for Settings {
             encryption_config: args.encryption.encryption_provider_config,
             member_label_prefixes: args.member_policy.child_label_prefix,
             admin_namespaces: args.member_policy.teams.admin_namespaces,
+            event_ttl: Some(args.event_ttl),
             oidc: args.oidc.into_config(),
             audit: args.audit.into_settings(),
             tls_sans: args.tls_san,

@@ -32,6 +32,8 @@ pub struct Bootstrap {
     pub address: Option<SocketAddr>,
     /// Whether kube-controller-manager and kube-scheduler get their roles.
     pub components: Components,
+    /// How long an Event stays after it last occurred. Default one hour.
+    pub event_ttl: Option<std::time::Duration>,
 }
 
 /// Whether Kubernetes' own controller manager and scheduler may connect. Their roles are two thirds of all default
@@ -64,6 +66,7 @@ impl Bootstrap {
             front_proxy: None,
             address: Some(address),
             components: Components::Expected,
+            event_ttl: None,
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Deletes Events an hour after they last occurred.
+//! Deletes Events some time after they last occurred.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Env;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use machinery::json::items;
 use serde_json::Value;
 use storage_api::{Change, Error, Expect, ObjectSource, Resource, Write};
@@ -12,18 +12,23 @@ use tokio_util::sync::CancellationToken;
 
 use crate::stored;
 
-const EVENT_TTL: SignedDuration = SignedDuration::from_hours(1);
+pub(super) const DEFAULT_TTL: Duration = Duration::from_hours(1);
 const SWEEP_PERIOD: Duration = Duration::from_secs(120);
 
 /// Removes expired Events every two minutes.
-pub(super) async fn sweep(source: Arc<dyn ObjectSource>, env: Env, shutdown: CancellationToken) {
+pub(super) async fn sweep(
+    source: Arc<dyn ObjectSource>,
+    ttl: Duration,
+    env: Env,
+    shutdown: CancellationToken,
+) {
     loop {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(SWEEP_PERIOD) => {}
         }
-        match sweep_once(source.as_ref(), env.now()).await {
+        match sweep_once(source.as_ref(), ttl, env.now()).await {
             Ok(()) => {}
             Err(Error::Closed(_)) => return,
             Err(error) => tracing::warn!(%error, "old events could not be removed"),
@@ -31,11 +36,11 @@ pub(super) async fn sweep(source: Arc<dyn ObjectSource>, env: Env, shutdown: Can
     }
 }
 
-async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Error> {
+async fn sweep_once(source: &dyn ObjectSource, ttl: Duration, now: Timestamp) -> Result<(), Error> {
     let resource = Resource::new("", "events");
     for object in stored::list_all(source, &resource).await?.objects {
         let event: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
-        if !is_expired(&event, now) {
+        if !is_expired(&event, ttl, now) {
             continue;
         }
         let write = Write {
@@ -53,7 +58,7 @@ async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Err
 
 /// Whether an Event's last occurrence and last write are both older than the TTL. Future timestamps are
 /// ignored.
-fn is_expired(event: &Value, now: Timestamp) -> bool {
+fn is_expired(event: &Value, ttl: Duration, now: Timestamp) -> bool {
     let managed_fields = items(&event["metadata"]["managedFields"]);
     [
         &event["series"]["lastObservedTime"],
@@ -65,7 +70,7 @@ fn is_expired(event: &Value, now: Timestamp) -> bool {
     .filter_map(|time| time.as_str()?.parse::<Timestamp>().ok())
     .filter(|time| *time <= now)
     .max()
-    .is_some_and(|last| now.duration_since(last) > EVENT_TTL)
+    .is_some_and(|last| now.duration_since(last).unsigned_abs() > ttl)
 }
 
 #[cfg(test)]
@@ -96,7 +101,7 @@ mod tests {
             "events",
             &json!({"metadata": {"namespace": "a", "name": "undated"}}),
         );
-        sweep_once(&source, "2026-01-01T02:00:00Z".parse().unwrap())
+        sweep_once(&source, DEFAULT_TTL, "2026-01-01T02:00:00Z".parse().unwrap())
             .await
             .unwrap();
         let resource = Resource::new("", "events");

@@ -190,6 +190,7 @@ fn start_object_controllers(
     ));
     tasks.spawn(events::sweep(
         server.source().clone(),
+        bootstrap.event_ttl.unwrap_or(events::DEFAULT_TTL),
         server.env().clone(),
         shutdown.clone(),
     ));
