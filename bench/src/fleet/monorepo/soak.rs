@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Context as _;
-use fleet_api::roots::FLUX_SYSTEM;
+use fleet_api::roots::{FLUX_SYSTEM, application_name};
 use fleet_api::sources::SOURCES;
 use k8s_client::Client;
 use serde_json::json;
@@ -64,10 +64,15 @@ pub(crate) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
             *application = APPLICATIONS + commit;
         }
         write_application(&repository, *application, commit)?;
+        let source = application_name(&name(0), FLUX_SYSTEM, &name(*application));
         write_definitions(&repository, &names)?;
         let id = repository.push()?;
         repository.call_webhook()?;
-        syncs.await_ready([0], &id).await?;
+        if commit.is_multiple_of(APPLICATIONS) {
+            syncs.await_ready([0], &id).await?;
+        } else {
+            syncs.await_commit([source].into(), &id, |_| true).await?;
+        }
         for (peak, sample) in peaks.iter_mut().zip(sample(&process, folder)?) {
             *peak = peak.max(sample);
         }

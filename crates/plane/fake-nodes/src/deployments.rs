@@ -62,9 +62,27 @@ pub(crate) fn plan(snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
         }
         if let Some(current) = current {
             plan_rollout(deployment, current, &old_sets, desired, actions);
+            actions.extend(expired(deployment, old_sets));
         }
         update_status(deployment, &sets, current, desired, now, actions);
     }
+}
+
+/// Deletes the old ReplicaSets beyond `revisionHistoryLimit`, once they have no pods.
+fn expired(deployment: &Value, mut old_sets: Vec<&Value>) -> impl Iterator<Item = Action> {
+    let limit = number(deployment, "/spec/revisionHistoryLimit").unwrap_or(10);
+    old_sets.sort_by_key(|set| std::cmp::Reverse(revision(set)));
+    let is_empty = |set: &&Value| {
+        number(set, "/spec/replicas") == Some(0) && number(set, "/status/replicas").unwrap_or(0) == 0
+    };
+    let beyond = old_sets.into_iter().skip(limit.try_into().unwrap_or(0));
+    beyond.filter(is_empty).map(|set| Action::Delete {
+        resource: &REPLICA_SETS,
+        namespace: namespace(set).to_owned(),
+        name: name(set).to_owned(),
+        uid: uid(set).to_owned(),
+        immediate: true,
+    })
 }
 
 fn template_hash(set: &Value) -> &str {

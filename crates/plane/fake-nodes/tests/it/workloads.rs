@@ -278,6 +278,11 @@ fn deployment_templates_get_revisions() {
     check(&mut cluster, "2", "2", "1,2");
     // Rolling back to the first template gives it the newest revision.
     check(&mut cluster, "1", "3", "2,3");
+    cluster.patch("deployments", "web", json!({"spec": {"revisionHistoryLimit": 2}}));
+    check(&mut cluster, "4", "4", "2,3,4");
+    check(&mut cluster, "5", "5", "3,4,5");
+    cluster.patch("deployments", "web", json!({"spec": {"revisionHistoryLimit": 0}}));
+    check(&mut cluster, "6", "6", "6");
 }
 
 #[test]
