@@ -20,7 +20,7 @@ pub struct Config {
     /// `NAME` enables a controller and `-NAME` disables it; the first matching entry wins. `*` enables all unlisted
     /// controllers. Default `*`.
     pub controllers: Vec<String>,
-    /// How many objects a controller reconciles at a time, by its alias. Default 3.
+    /// How many objects a controller reconciles at a time, by its alias. Default 3, or 16 for those that write for each node.
     pub workers: BTreeMap<&'static str, usize>,
     /// The webhooks for built-in kinds that are disabled: `node`, `pod`, `endpoints`, `endpointslice` or `*`.
     pub disabled_webhooks: Vec<String>,

@@ -178,7 +178,8 @@ struct Workers(BTreeMap<&'static str, usize>);
 impl Args for Workers {
     fn augment_args(command: Command) -> Command {
         command.args(WORKER_FLAGS.map(|(flag, controller)| {
-            let arg = Arg::new(flag).long(flag).value_name("N").default_value("3");
+            let default = if controller == "nodepool" { "16" } else { "3" };
+            let arg = Arg::new(flag).long(flag).value_name("N").default_value(default);
             let help = format!("Objects that {controller} reconciles at a time");
             arg.value_parser(clap::value_parser!(u16))
                 .help(help)

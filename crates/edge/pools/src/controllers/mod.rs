@@ -57,6 +57,8 @@ pub static CONTROLLERS: &[ControllerRegistration] = &[
 ];
 
 const DEFAULT_WORKERS: usize = 3;
+/// For the controllers that write an object for each node of a pool.
+const NODE_WORKERS: usize = 16;
 
 /// A controller with its Yurt-Manager names and its RBAC rules, excluding the rules for events.
 #[derive(Debug)]
@@ -72,12 +74,17 @@ pub struct ControllerRegistration {
 /// Runs the enabled controllers until the context is stopped. A controller waits until its CRD is installed.
 pub fn run(config: Arc<Config>, context: Context) -> BoxFuture<'static, ()> {
     let start = |registration: &ControllerRegistration| {
+        let is_per_node = [node_pool::REGISTRATION.alias, node_membership::REGISTRATION.alias]
+            .contains(&registration.alias);
+        let default = if is_per_node {
+            NODE_WORKERS
+        } else {
+            DEFAULT_WORKERS
+        };
         let workers = config
             .workers
             .get(registration.alias)
-            .copied()
-            .unwrap_or(DEFAULT_WORKERS)
-            .max(1);
+            .map_or(default, |it| (*it).max(1));
         (registration.run)(ControllerHost {
             context: context.clone(),
             config: config.clone(),
