@@ -159,6 +159,12 @@ impl Deployer {
         let queue = Queue::new(QueueOptions {
             base: Duration::from_millis(500),
             max: Duration::from_mins(1),
+        })
+        // A large root must not delay the other applications.
+        .with_groups(|key: &ObjectKey| {
+            fleet_api::roots::root_in(&key.name)
+                .unwrap_or_default()
+                .to_owned()
         });
         let options = k8s_client::CacheOptions {
             project: |mut it| {

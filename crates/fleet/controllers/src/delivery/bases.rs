@@ -12,6 +12,7 @@ use distribution::overrides::Overrides;
 use distribution::overrides::deferred::EffectiveOverrides;
 use distribution::render::base;
 use distribution::render::drops::{Drops, Returned};
+use distribution::render::object::RenderCache;
 use distribution::render::pack::Packing;
 use distribution::{EventKind, Feed, Next};
 use fleet_api::entry::Digest;
@@ -160,7 +161,7 @@ impl Delivery {
                     clusters: &clusters,
                     division: Some(&division),
                 },
-                packing: &self.packing(),
+                packing: &self.packing(Some(&self.render_cache.current())),
             },
             reader,
             &withheld,
@@ -280,14 +281,14 @@ impl Delivery {
     }
 
     /// Returns how to pack objects without storing any.
-    pub(super) fn packing(&self) -> Packing<'_> {
+    pub(super) fn packing<'a>(&'a self, cache: Option<&'a RenderCache>) -> Packing<'a> {
         Packing {
             stored: None,
             shares_payloads: self.shared_payloads,
             uses_indexes: self.uses_indexes,
             is_read: None,
             revision: None,
-            cache: Some(&self.render_cache),
+            cache,
             seal: Some(&*self.sealer),
             rejected_size: Some(self.rejected_size.load(Ordering::Relaxed)).filter(|size| *size < usize::MAX),
         }

@@ -102,7 +102,7 @@ impl Delivery {
         let mut all = terms::requirements(
             &BaseSource::Current.templates(&templates),
             &cluster,
-            &self.render_cache,
+            &self.render_cache.current(),
         )
         .unwrap_or_default();
         let has_content = |base: Arc<Value>| {

@@ -15,6 +15,7 @@ mod payload_indexes;
 pub(crate) mod payloads;
 mod pre_pull;
 mod reconcile;
+mod render_cache;
 mod rendering;
 mod revisions;
 mod rollout;
@@ -35,7 +36,6 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use distribution::cleanup::protection::InUse;
 use distribution::dividing::replicas::CustomKinds;
-use distribution::render::object::RenderCache;
 use distribution::revision::version::Version;
 
 use fleet_api::teams::Tenancy;
@@ -108,7 +108,9 @@ impl Job {
             | Self::RestorePayloads(key)
             | Self::Revisions(key)
             | Self::Values(key)
-            | Self::SubscriptionPauses(key) => key.name.split_once('.').map_or("", |it| it.0).to_owned(),
+            | Self::SubscriptionPauses(key) => fleet_api::roots::root_in(&key.name)
+                .unwrap_or_default()
+                .to_owned(),
             Self::Manifest(_) | Self::Chart(_) | Self::TemplateStatus(_) => "/templates".to_owned(),
             Self::Payloads | Self::Policy(_) | Self::ClusterPause(_) | Self::EarlierApplications => {
                 String::new()
@@ -140,7 +142,7 @@ pub(crate) struct Delivery {
     values_sources: ObjectWatches<Job>,
     rendering: Rendering,
     renderings: Arc<AtomicU64>,
-    render_cache: RenderCache,
+    render_cache: render_cache::Expiring,
     shared_payloads: bool,
     uses_indexes: bool,
     payload_indexes: Arc<PayloadIndexes>,
@@ -200,7 +202,7 @@ pub(crate) async fn run(
         waits: Waits::default(),
         rendering: Rendering::default(),
         renderings: Arc::clone(&config.renderings),
-        render_cache: RenderCache::default(),
+        render_cache: render_cache::Expiring::default(),
         shared_payloads: config.shared_payloads,
         uses_indexes: config.payload_indexes,
         payload_indexes,

@@ -62,6 +62,6 @@ impl Delivery {
     pub(super) fn plan_expansion(&self, stored: &Value) -> Option<distribution::Plan> {
         let index = self.payload_indexes.of(stored)?;
         let cluster = self.clusters_of(meta::namespace(stored)).into_iter().next()?;
-        (!is_allowed(&cluster, &self.packing())).then(|| plan_expansion(stored, &index))
+        (!is_allowed(&cluster, &self.packing(None))).then(|| plan_expansion(stored, &index))
     }
 }

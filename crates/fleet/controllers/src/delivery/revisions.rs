@@ -20,7 +20,7 @@ use fleet_api::revisions::{INPUTS, Name, REVISIONS, Request, writer};
 use fleet_api::{labels, reasons};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_client::controller::Action;
-use k8s_client::{Error, ListOptions, ObjectKey, Outcome};
+use k8s_client::{Cache, Error, ListOptions, ObjectKey, Outcome};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -50,15 +50,23 @@ pub(super) struct Progress {
     secret_names: Option<(u64, SecretNames)>,
 }
 
-/// A Subscription's stored revisions.
+/// A Subscription's stored revisions. There is a Secret for each template, so those are decoded only on demand.
 pub(super) struct Stored {
-    pub(super) secrets: Vec<Arc<Value>>,
+    informer: Cache,
+    cached: BTreeMap<String, ObjectKey>,
+    /// The Secrets that the informer does not have yet.
+    unseen: BTreeMap<String, Arc<Value>>,
     records: Vec<Arc<Value>>,
 }
 
 impl Stored {
-    pub(super) fn secrets_by_name(&self) -> BTreeMap<&str, &Arc<Value>> {
-        self.secrets.iter().map(|it| (meta::name(it), it)).collect()
+    pub(super) fn secret_names(&self) -> impl Iterator<Item = &String> {
+        self.cached.keys().chain(self.unseen.keys())
+    }
+
+    pub(super) fn secret(&self, name: &str) -> Option<Arc<Value>> {
+        let cached = || self.informer.get_key(self.cached.get(name)?);
+        self.unseen.get(name).cloned().or_else(cached)
     }
 }
 
@@ -139,30 +147,35 @@ impl Delivery {
 
     /// Returns the pieces of all Subscriptions that had this name, and the records of the one that has it.
     pub(super) fn stored(&self, key: &ObjectKey, subscription: Option<&Value>) -> Stored {
-        let mut secrets = self
+        let keys = self
             .indexes()
             .revisions
-            .find(&subscription_key(&key.namespace, &key.name));
-        let mut records = subscription.map(|it| self.records_of(it)).unwrap_or_default();
-        if let Some(progress) = self
-            .histories
-            .locked()
-            .get_mut(key)
-            .filter(|it| !it.unseen.is_empty())
-        {
-            let cached = BTreeSet::from_iter(secrets.iter().chain(&records).map(|it| meta::uid(it)));
-            progress.unseen.retain(|it| {
-                !cached.contains(meta::uid(it)) && subscription.map(meta::uid) == Some(&progress.uid)
+            .keys(&[subscription_key(&key.namespace, &key.name)]);
+        let mut stored = Stored {
+            informer: self.shared.cache(&SECRETS).clone(),
+            cached: keys.into_iter().map(|it| (it.name.clone(), it)).collect(),
+            unseen: BTreeMap::new(),
+            records: subscription.map(|it| self.records_of(it)).unwrap_or_default(),
+        };
+        if let Some(progress) = self.histories.locked().get_mut(key) {
+            progress.unseen.retain(|object| {
+                let mut cached = stored
+                    .records
+                    .iter()
+                    .cloned()
+                    .chain(stored.secret(meta::name(object)));
+                !cached.any(|it| meta::uid(&it) == meta::uid(object))
+                    && subscription.map(meta::uid) == Some(&progress.uid)
             });
             for object in progress.unseen.iter().cloned() {
                 if meta::kind(&object) == SECRETS.kind {
-                    secrets.push(object)
+                    stored.unseen.insert(meta::name(&object).to_owned(), object);
                 } else {
-                    records.push(object)
+                    stored.records.push(object);
                 }
             }
         }
-        Stored { secrets, records }
+        stored
     }
 
     /// Returns a Subscription's revisions, oldest first.
@@ -307,7 +320,6 @@ impl Delivery {
             .rollout
             .as_ref()
             .map(|it| rollout::versions_in_use(it, &self.bases_of(subscription)));
-        let secrets = stored.secrets_by_name();
         let mut recording = record::plan(&record::View {
             subscription,
             history: &history,
@@ -328,7 +340,7 @@ impl Delivery {
                     .map(str::to_owned)
             },
             rollout_versions: rollout_versions.as_deref(),
-            secrets: &|name| secrets.get(name).copied().cloned(),
+            secrets: &|name| stored.secret(name),
             reserved_namespace: &self.reserved_namespace,
             now: self.shared.env.now(),
         });
@@ -420,7 +432,14 @@ impl Delivery {
         for record in recording.records {
             create(REVISIONS, record).await?;
         }
-        self.shared.execute(recording.actions.into_iter().collect()).await
+        // The scheduler has probably written meanwhile, and a conflict would have the whole revision planned again.
+        let latest = self
+            .shared
+            .cache(&SUBSCRIPTIONS)
+            .get_key(&ObjectKey::from_object(subscription));
+        let mut actions = recording.actions;
+        record::rebase(&mut actions, subscription, &latest.unwrap_or_default());
+        self.shared.execute(actions.into_iter().collect()).await
     }
 
     /// Returns the versions in a Subscription's history, newest first, and the Secrets that the history refers to. An edit
@@ -453,9 +472,7 @@ impl Delivery {
                 .as_ref()
                 .is_none_or(|it| it.0 != fingerprint)
             {
-                let secrets = stored.secrets_by_name();
-                let names =
-                    record::secret_names(subscription, &history, &|it| secrets.get(it).copied().cloned());
+                let names = record::secret_names(subscription, &history, &|it| stored.secret(it));
                 progress.secret_names = names.map(|it| (fingerprint, Arc::new(it)));
             }
             (

@@ -154,7 +154,7 @@ impl Delivery {
         };
         let recorded_secrets = recorded_secrets.as_deref().filter(|_| is_complete);
         let has_no_garbage =
-            recorded_secrets.is_none_or(|all| stored.secrets.iter().all(|it| all.contains(meta::name(it))));
+            recorded_secrets.is_none_or(|all| stored.secret_names().all(|it| all.contains(it)));
         if has_no_garbage && !self.indexes().rollouts.has(&index_key) {
             return Outcome::Done;
         }
@@ -162,13 +162,14 @@ impl Delivery {
             return Outcome::Done;
         }
         let rollouts = self.indexes().rollouts.find(&index_key);
+        let secrets = Vec::from_iter(stored.secret_names().filter_map(|it| stored.secret(it)));
         let mut inputs = RolloutInputs {
             searches,
             disconnected,
             key,
             subscription: subscription.as_deref(),
             rollouts: &rollouts,
-            secrets: &stored.secrets_by_name(),
+            secrets: &secrets.iter().map(|it| (meta::name(it), it)).collect(),
             recorded_secrets,
             history: &history,
         };
@@ -381,6 +382,7 @@ impl Delivery {
         };
         let undivided = Division::Shares(Vec::new());
         let division = undivided::fill_missing_shares(&move_context, rendered, &self.custom_kinds, undivided);
+        let cache = self.render_cache.current();
         let view = base::View {
             drops: Drops {
                 subscription: Some(subscription),
@@ -397,7 +399,7 @@ impl Delivery {
                 clusters: &self.clusters_of(namespace),
                 division: Some(&division),
             },
-            packing: &self.packing(),
+            packing: &self.packing(Some(&cache)),
         };
         read(&view)
     }

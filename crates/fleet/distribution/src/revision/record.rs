@@ -127,6 +127,20 @@ fn answer(subscription: &Value, annotations: &[(&str, Option<&str>)]) -> Option<
     ))
 }
 
+/// Moves the precondition of an [`answer`] from the `planned` state of a Subscription to its `latest`, if that has the same request.
+pub fn rebase(actions: &mut [Action], planned: &Value, latest: &Value) {
+    let is_same = |(key, _): &(&str, _)| meta::annotation(planned, key) == meta::annotation(latest, key);
+    let is_unchanged =
+        meta::uid(planned) == meta::uid(latest) && revisions::Request::REMOVAL.iter().all(is_same);
+    for action in actions.iter_mut().filter(|_| is_unchanged) {
+        if let Action::Patch { resource, patch, .. } = action
+            && *resource == SUBSCRIPTIONS
+        {
+            meta::set_text(patch, "resourceVersion", meta::resource_version(latest));
+        }
+    }
+}
+
 /// Deletes the revisions beyond the limit, except the newest one of each version that the Rollout refers to, and those
 /// from which a drop may return.
 fn expired(view: &View<'_>, history: &BTreeMap<u64, Entry>) -> Vec<Action> {
@@ -463,4 +477,23 @@ pub fn secret_names(
         }
     }
     Some(names)
+}
+
+#[test]
+fn an_answer_is_rebased_only_onto_the_same_request() {
+    let state = |uid, version, request| json!({"metadata": {"uid": uid, "resourceVersion": version, "annotations": {revisions::REQUEST: request}}});
+    let planned = state("a", "1", "first");
+    for (latest, expected) in [
+        (state("a", "2", "first"), "2"),
+        (state("a", "2", "second"), "1"),
+        (state("b", "2", "first"), "1"),
+        (Value::Null, "1"),
+    ] {
+        let mut actions = Vec::from_iter(decline(&planned));
+        rebase(&mut actions, &planned, &latest);
+        assert!(
+            matches!(&actions[..], [Action::Patch { patch, .. }] if meta::resource_version(patch) == expected),
+            "{latest}"
+        );
+    }
 }

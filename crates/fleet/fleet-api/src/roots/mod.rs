@@ -50,6 +50,11 @@ pub fn application_name(root: &str, namespace: &str, name: &str) -> String {
     })
 }
 
+/// Returns the root in an [`application_name`], or in the name of one of the application's objects.
+pub fn root_in(name: &str) -> Option<&str> {
+    Some(name.split_once('.')?.0)
+}
+
 /// Shortens a name so that it fits into a label.
 pub fn source_name(full: String) -> String {
     // A name that is not shortened is never as long as one that is.

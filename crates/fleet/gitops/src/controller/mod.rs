@@ -63,7 +63,7 @@ impl Job {
         format!(
             "{}/{}",
             key.namespace,
-            key.name.split('.').next().unwrap_or_default()
+            fleet_api::roots::root_in(&key.name).unwrap_or(&key.name)
         )
     }
 }
