@@ -335,6 +335,19 @@ impl ApplyPlan {
         if crd.is_some_and(|it| !it.is_change()) {
             desired.crd = None;
         }
+        // The objects of a new application rarely exist, and a creation finds that out too.
+        if self.is_new()
+            && (tracking, dry_run) == (&Tracking::Annotation, DryRunMode::Server)
+            && is_independent(&desired)
+            && let Ok(dry_run_result) = write(hub, &desired, None, Some(tracking), dry_run).await
+        {
+            return Ok(Step {
+                desired,
+                live: None,
+                dry_run_result,
+                is_local: false,
+            });
+        }
         let live = match desired.live(hub).await {
             // Server-side apply needs no permission to read.
             Err(_) if *tracking != Tracking::Annotation => None,

@@ -32,8 +32,13 @@ pub(crate) fn is_applied(desired: &DesiredObject, live: &Value) -> bool {
     !meta::is_deleting(live) && Merge::new(&desired.object, live).is_ok_and(|it| it.is_empty())
 }
 
-/// Waits until it is worth reading an object again, at most until the deadline.
-pub(crate) async fn next_poll(hub: &Hub, live: &Value, deadline: Instant) {
+/// Waits until it is worth reading an object again, because it may be done, at most until the deadline.
+pub(crate) async fn next_poll(
+    hub: &Hub,
+    live: &Value,
+    deadline: Instant,
+    may_be_done: impl Fn(&Value) -> bool,
+) {
     let version = |it: &Value| meta::resource_version(it).parse::<u64>().ok();
     let informers = hub
         .informers()
@@ -41,7 +46,9 @@ pub(crate) async fn next_poll(hub: &Hub, live: &Value, deadline: Instant) {
     loop {
         sleep(POLL_INTERVAL).await;
         let cached = informers.and_then(|it| it.subscriptions.get_key(&ObjectKey::from_object(live)));
-        if cached.is_none_or(|it| version(&it) > version(live)) || Instant::now() >= deadline {
+        if cached.is_none_or(|it| version(&it) > version(live) && may_be_done(&it))
+            || Instant::now() >= deadline
+        {
             return;
         }
     }

@@ -298,7 +298,7 @@ async fn wait(
         && let Some(live) = applied::read(hub, object).await?
         && !is_done(&live)
     {
-        crate::cached::next_poll(hub, &live, deadline).await;
+        crate::cached::next_poll(hub, &live, deadline, &is_done).await;
     }
     Ok(())
 }

@@ -240,7 +240,13 @@ impl Target {
             if !self.has_controllers || has_other_controllers || Instant::now() >= deadline {
                 return Ok(Some(live));
             }
-            crate::cached::next_poll(hub, &live, deadline).await;
+            let may_be_done = |it: &Value| {
+                !Request::is_pending(it)
+                    || !revisions::is_supported(it)
+                    || meta::is_deleting(it)
+                    || stays_frozen(it)
+            };
+            crate::cached::next_poll(hub, &live, deadline, may_be_done).await;
         }
     }
 }

@@ -129,30 +129,44 @@ impl Shadow {
         if ctx.application.is_some() && self.subscriptions.has_cached(|it| it.content().is_supported()) {
             manifest["metadata"]["finalizers"] = json!([fleet_api::finalizers::FEED_PROTECTION]);
         }
-        // The plain name may be taken by a kind that owned the plural before.
-        let is_free = ctx.mirror.owns_plural
-            && !matches!(ctx.mirror.source, Source::Unknown | Source::Member)
-            && (self.client.get_manifest(meta::name(&manifest)).await?)
-                .is_none_or(|it| is_manifest_of(&it, resource, namespace, &name));
-        if !is_free {
-            meta::set_text(
-                &mut manifest,
-                "name",
-                &qualified_name(group, plural, namespace, &name),
-            );
+        let qualified = qualified_name(group, plural, namespace, &name);
+        if !ctx.mirror.owns_plural || matches!(ctx.mirror.source, Source::Unknown | Source::Member) {
+            meta::set_text(&mut manifest, "name", &qualified);
         }
         let stored = match (self.admit(ctx, None, &mut manifest).await?, &ctx.application) {
             (Placement::Copy, Some(scope)) => self.create_copy(ctx, scope, &manifest).await,
-            _ => {
-                self.client
-                    .create_manifest(&manifest, &write_parameters(ctx))
-                    .await
-            }
+            _ => self.create_shared(ctx, manifest, &qualified).await,
         };
         Ok(Reply {
             value: stored.map_err(|error| ctx.translate(error, &name))?,
             warnings: validated.warnings,
         })
+    }
+
+    /// Creates a Manifest, under its `qualified` name if a kind that owned the plural before has taken its plain one.
+    async fn create_shared(
+        &self,
+        ctx: &Context<'_>,
+        mut manifest: Value,
+        qualified: &str,
+    ) -> Result<Value, ApiError> {
+        let parameters = write_parameters(ctx);
+        let created = self.client.create_manifest(&manifest, &parameters).await;
+        if created
+            .as_ref()
+            .is_err_and(|it| it.reason == Reason::AlreadyExists)
+            && let Some(other) = self.client.get_manifest(meta::name(&manifest)).await?
+            && !is_manifest_of(
+                &other,
+                ctx.resource(),
+                ctx.namespace(),
+                meta::name(&manifest["template"]),
+            )
+        {
+            meta::set_text(&mut manifest, "name", qualified);
+            return self.client.create_manifest(&manifest, &parameters).await;
+        }
+        created
     }
 
     pub(super) async fn update(
