@@ -535,7 +535,7 @@ fn a_rollback_by_hand_does_not_cost_another_release_its_object() {
     let up = Up::start(&bench, &["--members=1", "--without=search", &charts.flag()]);
     let (hub, member) = (up.kubectl(), up.member("member-1"));
     charts.publish("maps", "1.0.0", None);
-    let deliver = |name: &str, names: &[&str], revision: u8| {
+    let apply_maps = |name: &str, names: &[&str]| {
         let maps = chart(name, &charts.url, &json!({"chart": "maps"}));
         apply(
             &hub,
@@ -545,21 +545,35 @@ fn a_rollback_by_hand_does_not_cost_another_release_its_object() {
                 subscription(name, &[name]),
             ],
         );
-        until(&hub, RELEASES, &[&format!("{name} deployed {revision} ")]);
     };
-    deliver("old", &["moved", "dropped"], 1);
-    deliver("old", &[], 2);
-    deliver("new", &["moved"], 1);
+    let await_revision =
+        |name: &str, revision: usize| until(&hub, RELEASES, &[&format!("{name} deployed {revision} ")]);
+    for (name, names, revision) in [
+        ("old", &["moved", "dropped"][..], 1),
+        ("old", &[], 2),
+        ("new", &["moved"], 1),
+    ] {
+        apply_maps(name, names);
+        await_revision(name, revision);
+    }
 
     let kubeconfig = up.folder.path().join("by-hand.kubeconfig");
     std::fs::write(&kubeconfig, up.ours(&["kubeconfig", "member-1"])).unwrap();
     let holder = r"-n web get configmap moved -o 'jsonpath={.metadata.annotations.meta\.helm\.sh/release-name} {.metadata.uid}'";
     let before = member.run(holder);
-    let upgrade = || deliver("old", &["added"], 4);
+    // Any reconcile undoes a rollback by hand, so one may add a revision before the change arrives.
+    let upgrade = || {
+        apply_maps("old", &["added"]);
+        until(&member, "-n web get configmap added -o name", &["added"]);
+        let revisions = member.run("-n web get secrets -l owner=helm,name=old -o name");
+        await_revision("old", revisions.lines().count());
+    };
+    let version = || member.run("-n web get configmap moved -o jsonpath={.metadata.resourceVersion}");
     let uninstall = || drop(hub.run("delete subscription old --timeout=2m"));
     for change in [&upgrade as &dyn Fn(), &uninstall] {
+        let untouched = version();
         charts.helm(Some(&kubeconfig), "rollback old 1 -n web");
-        assert!(member.run(holder).starts_with("old "));
+        assert_ne!(version(), untouched);
         change();
         wait_for("the dropped object is gone", LIMIT, || {
             member
