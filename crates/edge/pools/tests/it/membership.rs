@@ -178,3 +178,38 @@ async fn a_record_is_created_with_the_attributes_of_its_pool_and_follows_them() 
     }
     assert_eq!(bindings, ["true", "false"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_records_of_a_release_restore_their_nodes_and_are_not_rewritten() {
+    let lists = codec::yaml::parse(include_str!("../data/node-records-58d5a8c7.yaml")).unwrap();
+    let of_kind = |kind: &'static str| {
+        let objects = lists.iter().flat_map(|it| it["items"].as_array().unwrap());
+        objects.filter(move |it| meta::kind(it) == kind)
+    };
+    let cluster = TestCluster::start(&["nodepool", "nodemembership"]).await;
+    for pool in of_kind("NodePool") {
+        cluster.add_pool(meta::name(pool), pool["spec"].clone()).await;
+    }
+    let mut records = Vec::new();
+    for mut record in of_kind("ConfigMap").cloned() {
+        meta::ensure_metadata(&mut record).remove("resourceVersion");
+        records.push(cluster.create(&CONFIG_MAPS, Some(NAMESPACE), &record).await);
+    }
+    assert_eq!((of_kind("Node").count(), records.len()), (3, 3));
+
+    for deleted in of_kind("Node") {
+        let node = register(&cluster, meta::name(deleted), json!({})).await;
+        for map in ["labels", "annotations"] {
+            let entries = |it: &Value| it["metadata"][map].as_object().cloned().unwrap_or_default();
+            assert_eq!(entries(&node), entries(deleted));
+        }
+    }
+    for record in records {
+        assert_eq!(
+            cluster
+                .get(&CONFIG_MAPS, Some(NAMESPACE), meta::name(&record))
+                .await,
+            record
+        );
+    }
+}
