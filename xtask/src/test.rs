@@ -22,7 +22,7 @@ const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878"
 const EXPLORER_COMMIT_SEEDS: &str = "65,148,170407674,195568023,365755351,738433766,738433779,857938090";
 
 /// The scenarios that [`long`] plays to Flux and Argo CD again.
-const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "-parent"];
+const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "parent"];
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
 const LONG_TESTS: [&str; 50] = [
