@@ -1,4 +1,4 @@
-//! Follows the receivers of a Subscription's [drops](fleet_api::drops) in each cluster.
+//! Follows the receivers of a Subscription's [drops] in each cluster.
 
 use std::sync::Arc;
 

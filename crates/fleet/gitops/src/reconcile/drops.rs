@@ -1,4 +1,4 @@
-//! Records the [drops](fleet_api::drops) of a commit on the Source's Subscription, and removes each when its receivers are stable.
+//! Records the [drops] of a commit on the Source's Subscription, and removes each when its receivers are stable.
 
 use std::collections::BTreeSet;
 
