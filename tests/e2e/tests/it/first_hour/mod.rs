@@ -51,6 +51,9 @@ fn clusters<const N: usize>(
         let node = RealNode::boot(site, &plane, name, index, variables);
         node.shell("ctr -n k8s.io images tag localhost/busybox:1 docker.io/library/busybox:1.37")
             .unwrap();
+        // Until kube-controller-manager has created it, a bare Pod is refused, and so a chart's test fails.
+        let wait = "wait --for=create serviceaccount/default --timeout=2m";
+        plane.kubectl().run(wait);
         save_kubeconfig(terminal, &plane, name);
         Cluster { node, plane }
     });
