@@ -179,7 +179,7 @@ fn images_arrive_before_the_window(test: &str, agent_flags: &[&str]) {
 
     apply(&member, next_version("2", &registry.address, &charts));
     await_pull_objects(&kubectl, true);
-    kubectl.run("drain box-2 --dry-run=client");
+    kubectl.run("drain box-2 --dry-run=client --pod-selector=apps.tombolo.io/pre-pull");
     member.agent.kill();
     member.start_agent();
     admin.run("wait rollout shop --for=jsonpath={.status.waves[0].pulled}=1 --timeout=3m");
