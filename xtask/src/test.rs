@@ -25,7 +25,7 @@ const EXPLORER_COMMIT_SEEDS: &str = "65,148,170407674,195568023,365755351,738433
 const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "parent"];
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 50] = [
+const LONG_TESTS: [&str; 57] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -51,8 +51,16 @@ const LONG_TESTS: [&str; 50] = [
     "charts::the_controllers_run_helm_3_in_push_mode",
     "delivery::an_operator_is_pushed",
     "membership::a_removed_cluster_stays_out_in_push_mode",
-    "templates_endpoint::standard_tools_manage_templates_on_a_real_hub",
+    "secret_values::the_controllers_show_no_secret",
     "templates::an_unmodified_kubectl",
+    // The slowest scenarios of features that have shorter ones in `run`.
+    "first_hour::gitops::moving::one_dry_run",
+    "first_hour::guide::",
+    "first_hour::recovery::",
+    "rollouts::a_bad_version",
+    "search::real_clusters",
+    "teams::two_teams_share_a_hub",
+    "templates_endpoint::standard_tools",
     // Faults that the crates' tests cover with a scripted server.
     "placement::",
     "restored_etcd::",
@@ -128,8 +136,8 @@ pub(crate) fn rest() -> anyhow::Result<()> {
     with_summary(|| steps(|| Ok(())))
 }
 
-/// Runs fresh seeds, the differential suite, [`LONG_TESTS`], [`versions`] and rustdoc, or only the end-to-end tests with `part` in
-/// their names.
+/// Runs fresh seeds, the differential suite, [`LONG_TESTS`], the serial tests, [`versions`] and rustdoc, or only the end-to-end
+/// tests with `part` in their names.
 pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
     doctor::require(&[Need::Build, Need::Checks, Need::Kubernetes])?;
     with_summary(|| {
@@ -163,10 +171,15 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
         }
         command.args(part.map_or(LONG_TESTS.to_vec(), |it| vec![it]));
         shell::step("the long end-to-end tests", || shell::run(&mut command))?;
+        background.into_iter().try_for_each(Background::wait)?;
         if part.is_none() {
+            let mut serial = end_to_end(&directory, &["--test", "end_to_end"]);
+            shell::step("the serial end-to-end tests", || {
+                shell::run(serial.args(["--test-threads=1", "serial::"]))
+            })?;
             versions()?;
         }
-        background.into_iter().try_for_each(Background::wait)
+        Ok(())
     })
 }
 
@@ -334,24 +347,18 @@ fn real_kubernetes_and_lints() -> anyhow::Result<()> {
     shell::step("the tables of built-in types", codegen::check_builtin)?;
     let image = test_image()?;
     shell::step("end to end on real Kubernetes", || {
-        let targets = ["--test", "end_to_end"];
-        let command = || {
-            let mut command = end_to_end(&realkube::directory(), &targets);
-            command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
-            command
-        };
+        let mut command = end_to_end(&realkube::directory(), &["--test", "end_to_end"]);
+        command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
         let others = LONG_TESTS
             .iter()
             .chain(&OTHER_COMMANDS_TESTS)
             .chain(&["serial::"])
             .flat_map(|it| ["--skip", it]);
         // Cargo holds the lock on the target directory until the tests start, and the lints hold it until they end.
-        let (parallel, lints) = shell::run_and_at_first_output(command().args(others), || {
+        let (tests, lints) = shell::run_and_at_first_output(command.args(others), || {
             Background::start("lints", Command::new(std::env::current_exe()?).arg("lints"))
         })?;
-        let lints = lints.and_then(Background::wait);
-        let serial = shell::run(command().args(["--test-threads=1", "serial::"]));
-        parallel.and(lints).and(serial)
+        tests.and(lints.and_then(Background::wait))
     })
 }
 

@@ -1,4 +1,4 @@
-//! Tests that need the processor to themselves. `cargo xtask test` runs them one by one, after the others.
+//! Tests that need the processor to themselves. `cargo xtask test long` runs them one by one, after the others.
 
 use std::process::Command;
 use std::time::Duration;

@@ -105,8 +105,9 @@ fn an_undo_skips_no_migration_and_retained_data_stays_until_its_deadline() {
     go_back(229, ["FailMigration", "Revert"]);
 }
 
+/// By far the longest run. Tests start in the order of their names, so this one starts early.
 #[test]
-fn no_referenced_payload_is_missing_wherever_the_hub_or_the_agents_are_killed() {
+fn a_killed_hub_or_agent_leaves_no_referenced_payload_missing() {
     let report = run_ok(SimConfig::new(9));
     let count = |lines: &[String], text: &str| lines.iter().filter(|it| it.contains(text)).count();
     assert!(count(&report.trace, "delete apps.tombolo.io/payloads") >= 3);
