@@ -20,7 +20,7 @@ use crate::figures::Figures;
 const PARTS: [&str; 7] = ["cost", "objects", "peer", "scale", "root", "directories", "plan"];
 const USAGE: &str = "usage: fleet monorepo [cost] [objects] [peer] [scale] [root] [directories] [plan] [--sources=N,…] [--objects=N,…] [--clusters=N]";
 
-/// Runs the named parts, or all. A run without arguments, with Flux, writes its section of the performance page.
+/// Runs the named parts, or all. At the default sizes, each writes its table on the performance page; `peer` only with Flux.
 pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let (mut parts, mut sources, mut objects, mut clusters) = (Vec::new(), None, vec![20, 2_000], None);
     for argument in arguments {
@@ -42,7 +42,7 @@ pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
     let flux = flux
         .map(|it| it.canonicalize().context("TOMBOLO_FLUX_BIN"))
         .transpose()?;
-    let mut tables = String::new();
+    let has_default_sizes = arguments.iter().all(|it| PARTS.contains(it));
     for part in if parts.is_empty() { PARTS.to_vec() } else { parts } {
         let (sizes, unit) = match part {
             "cost" => (sources.as_deref().unwrap_or(&[100, 2_000]), "Sources"),
@@ -71,10 +71,10 @@ pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
                 columns.push(("Flux".to_owned(), figures.with_context(logs)?));
             }
         }
-        tables += &Figures::print_columns(&Vec::from_iter(columns.iter().map(|it| (&*it.0, &it.1))));
-    }
-    if arguments.is_empty() && flux.is_some() {
-        crate::page::write("fleet monorepo", "One run", &tables)?;
+        let table = Figures::print_columns(&Vec::from_iter(columns.iter().map(|it| (&*it.0, &it.1))));
+        if has_default_sizes && (part != "peer" || flux.is_some()) {
+            crate::page::write(&format!("fleet monorepo {part}"), "One run", &table)?;
+        }
     }
     Ok(())
 }
