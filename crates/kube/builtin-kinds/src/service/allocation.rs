@@ -97,6 +97,7 @@ impl Pool<'_> {
     pub fn assign(self, spec: &mut Value, old_spec: &Value) -> Result<BTreeSet<Claim>, AllocationError> {
         let mut allocation = Allocation {
             pool: self,
+            named: claims(old_spec).chain(claims(spec)).collect(),
             allocated: BTreeSet::new(),
         };
         if old_spec.is_null() {
@@ -124,6 +125,8 @@ impl Pool<'_> {
 /// The values allocated to one Service so far.
 struct Allocation<'a> {
     pool: Pool<'a>,
+    /// The values that the Service holds or requests. The search for a free value skips them, whatever is taken.
+    named: BTreeSet<Claim>,
     allocated: BTreeSet<Claim>,
 }
 
@@ -150,7 +153,7 @@ impl Allocation<'_> {
         (start..range.end)
             .chain(dynamic_start..start)
             .chain(range.start..dynamic_start)
-            .find(|number| self.try_allocate(claim(*number)))
+            .find(|number| !self.named.contains(&claim(*number)) && self.try_allocate(claim(*number)))
     }
 
     fn allocate_cluster_ip(&mut self, spec: &mut Value) -> Result<(), AllocationError> {

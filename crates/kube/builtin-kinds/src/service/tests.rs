@@ -113,6 +113,31 @@ fn reapplying_keeps_allocated_values() {
     );
 }
 
+/// The server first tries with nothing taken, and returns an error of that try.
+#[test]
+fn a_free_port_is_none_that_the_service_holds_or_requests() {
+    let allocate = |ports: Value, old_spec: Option<&Value>| {
+        let spec = json!({"type": "NodePort", "ports": ports});
+        write_service(&spec, old_spec, &mut BTreeSet::new()).unwrap()
+    };
+    let (http, https) = (
+        json!({"name": "http", "port": 80}),
+        json!({"name": "https", "port": 443}),
+    );
+    let stored = allocate(json!([http]), None);
+    // Every search starts at this port.
+    let requested = &stored["ports"][0];
+    for (ports, old_spec) in [
+        (json!([http, https]), Some(&stored)),
+        (json!([https, http]), Some(&stored)),
+        (json!([https, requested]), None),
+    ] {
+        let spec = allocate(ports, old_spec);
+        assert_eq!(node_ports(&spec).len(), 2, "{spec}");
+        assert!(spec["ports"].as_array().unwrap().contains(requested), "{spec}");
+    }
+}
+
 #[test]
 fn every_service_type_change_is_valid() {
     let types = [
