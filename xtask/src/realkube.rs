@@ -19,12 +19,13 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What only the long tests run.
-pub(crate) const LONG: [&str; 9] = [
+pub(crate) const LONG: [&str; 10] = [
     "kubeadm",
     "crictl",
     "agnhost",
     "sample-apiserver",
     "converter",
+    "inventory",
     "fluxwait",
     "flux-controllers",
     "argocd",
@@ -32,12 +33,11 @@ pub(crate) const LONG: [&str; 9] = [
 ];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 13] = [
+pub(crate) const PROGRAMS: [&str; 12] = [
     "oidc-provider",
     "informer",
     "helm3",
     "helm4",
-    "inventory",
     "flux",
     "kustomize",
     "sops",

@@ -25,7 +25,7 @@ const EXPLORER_COMMIT_SEEDS: &str = "65,148,170407674,195568023,365755351,738433
 const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "parent"];
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 57] = [
+const LONG_TESTS: [&str; 61] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -54,9 +54,13 @@ const LONG_TESTS: [&str; 57] = [
     "secret_values::the_controllers_show_no_secret",
     "templates::an_unmodified_kubectl",
     // The slowest scenarios of features that have shorter ones in `run`.
+    "cluster_access::a_cluster_inventory_client",
+    "edge::process::thousands_of_watchers",
     "first_hour::gitops::moving::one_dry_run",
     "first_hour::guide::",
+    "first_hour::manual::",
     "first_hour::recovery::",
+    "pools::every_controller_and_webhook",
     "rollouts::a_bad_version",
     "search::real_clusters",
     "teams::two_teams_share_a_hub",
