@@ -18,14 +18,14 @@ const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// The explorer's histories that always run. Among them are a rollback, an undo, a failed release, hooks and marks.
 const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878";
-/// Histories of `--commits` in which objects move into and out of charts across a rollback.
+/// Histories of `--commits` for [`long`], in which objects move into and out of charts across a rollback.
 const EXPLORER_COMMIT_SEEDS: &str = "65,148,170407674,195568023,365755351,738433766,738433779,857938090";
 
 /// The scenarios that [`long`] plays to Flux and Argo CD again.
 const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "parent"];
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 61] = [
+const LONG_TESTS: [&str; 64] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -49,18 +49,21 @@ const LONG_TESTS: [&str; 61] = [
     "webhooks::the_embedded_control_plane_admits",
     // Scenarios that `run` has in the other mode, or on the other kind of hub.
     "charts::the_controllers_run_helm_3_in_push_mode",
-    "delivery::an_operator_is_pushed",
     "membership::a_removed_cluster_stays_out_in_push_mode",
     "secret_values::the_controllers_show_no_secret",
     "templates::an_unmodified_kubectl",
     // The slowest scenarios of features that have shorter ones in `run`.
     "cluster_access::a_cluster_inventory_client",
+    "delivery::an_operator_is",
     "edge::process::thousands_of_watchers",
     "first_hour::gitops::moving::one_dry_run",
+    "first_hour::guards::teams_and_tenants",
     "first_hour::guide::",
     "first_hour::manual::",
+    "first_hour::platforms::a_cluster_joins_a_hub_without",
     "first_hour::recovery::",
     "pools::every_controller_and_webhook",
+    "recovery::a_cluster_leaves_one_hub",
     "rollouts::a_bad_version",
     "search::real_clusters",
     "teams::two_teams_share_a_hub",
@@ -164,6 +167,13 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
                 explore::twins(&[&["--original"], &TWINS_SAMPLE[..]].concat())
             })?;
         }
+        if part.is_none_or(|it| it == "explorer") {
+            let (binary, port) = (binary(), shell::free_ports()?.to_string());
+            let common = ["--binary", &binary.to_string_lossy(), "--port", &port];
+            shell::step("the explorer", || {
+                explore::run(&[&["--commits", "--seeds", EXPLORER_COMMIT_SEEDS], &common[..]].concat())
+            })?;
+        }
         let image = test_image()?;
         let mut command = end_to_end(&directory, &["--test", "end_to_end"]);
         command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
@@ -237,8 +247,7 @@ fn steps(crate_tests: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let common = ["--binary", &binary.to_string_lossy(), "--port", &port];
     shell::step("the twin tests", || explore::twins(&common))?;
     shell::step("the explorer", || {
-        explore::run(&[&["--seeds", EXPLORER_SEEDS], &common[..]].concat())?;
-        explore::run(&[&["--commits", "--seeds", EXPLORER_COMMIT_SEEDS], &common[..]].concat())
+        explore::run(&[&["--seeds", EXPLORER_SEEDS], &common[..]].concat())
     })
 }
 
