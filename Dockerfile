@@ -1,5 +1,5 @@
 # The image that `cargo xtask image` writes, for those who build with Docker:
-#   docker build -t registry.example.com/tombolo:0.6.0 .
+#   docker build -t registry.example.com/tombolo:0.7.0 .
 
 FROM golang:1.27-bookworm AS tools
 WORKDIR /src

@@ -1,5 +1,5 @@
 apiVersion: v2
 name: tombolo-agent
 description: Joins a cluster to a Tombolo hub
-version: 0.6.0
-appVersion: 0.6.0
+version: 0.7.0
+appVersion: 0.7.0

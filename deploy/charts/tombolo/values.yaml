@@ -1,4 +1,4 @@
-# Required, such as registry.example.com/tombolo:0.6.0.
+# Required, such as registry.example.com/tombolo:0.7.0.
 image: ""
 # Such as [{name: registry}]. Each must exist in clusternet-system (fleet), clusterpedia-system (search) and kube-system (edge).
 imagePullSecrets: []

@@ -54,7 +54,7 @@ fn image(text: &str) -> Result<String, &'static str> {
     let is_valid = !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic());
     is_valid
         .then(|| text.to_owned())
-        .ok_or("expected an image such as registry.example.com/tombolo:0.6.0")
+        .ok_or("expected an image such as registry.example.com/tombolo:0.7.0")
 }
 
 fn seconds(text: &str) -> anyhow::Result<NonZeroU64> {

@@ -94,7 +94,7 @@ tombolo clusters remove edge-7 --keep-objects"),
 tombolo clusters pause edge-7 --for 4h --reason hotfix
 # Pause one application in a region
 tombolo clusters pause -l region=eu --subscription web"),
-    ("clusters upgrade", "tombolo clusters upgrade --image registry.example.com/tombolo:0.6.0 -l env=staging"),
+    ("clusters upgrade", "tombolo clusters upgrade --image registry.example.com/tombolo:0.7.0 -l env=staging"),
     ("clusters resume", "tombolo clusters resume edge-7"),
     ("clusters cordon", "tombolo clusters cordon edge-7"),
     ("clusters purge", "tombolo clusters purge --subscription shop
@@ -156,7 +156,7 @@ tombolo restore hub.backup --data-dir restored
 tombolo up --data-dir restored"),
     ("import", "tombolo import test -f policy.yaml --source cluster.yaml --reference secret.yaml"),
     ("install", "# Run the hub in a Kubernetes cluster
-tombolo install --image registry.example.com/tombolo:0.6.0 | kubectl apply -f -"),
+tombolo install --image registry.example.com/tombolo:0.7.0 | kubectl apply -f -"),
     ("crds", "tombolo crds --components fleet,search | kubectl apply --server-side -f -"),
     ("completion", "# bash and zsh: add one of these to ~/.bashrc or ~/.zshrc (after compinit)
 source <(tombolo completion bash)
