@@ -1,8 +1,13 @@
-//! The explorer of deletion faults and the twin tests, with the programs that they need.
+//! The simulation, the explorer of deletion faults and the twin tests, with the programs that they need.
 
 use std::process::Command;
 
 use crate::{realkube, shell};
+
+/// Runs the simulation with arguments.
+pub(crate) fn simulate(arguments: &[&str]) -> anyhow::Result<()> {
+    shell::run(shell::cargo(&["run", "--quiet", "--locked", "--bin", "sim", "--"]).args(arguments))
+}
 
 /// Runs the explorer with arguments.
 pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {

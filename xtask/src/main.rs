@@ -32,6 +32,7 @@ const USAGE: &str = "cargo xtask COMMAND
   conformance [PART]  Kubernetes' own end-to-end tests: all chosen ones, and their page; the `short` ones; or those with
                       PART in their names
   differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
+  sim [...]           a fleet with injected faults, simulated from a seed; `--help`
   explore [...]       random histories of edits against the built program, judged by the rule of deletion; `--help`
   twins [...]         histories of commits against a root, compared with those of Flux and Argo CD; `--help`
   bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
@@ -59,6 +60,7 @@ fn main() -> ExitCode {
         ["conformance"] => test::conformance("all"),
         ["conformance", part] => test::conformance(part),
         ["differential", rest @ ..] => differential::run(rest),
+        ["sim", rest @ ..] => explore::simulate(rest),
         ["explore", rest @ ..] => explore::run(rest),
         ["twins", rest @ ..] => explore::twins(rest),
         ["bench", rest @ ..] => bench::run(rest),

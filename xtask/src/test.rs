@@ -157,7 +157,9 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
         if part.is_none() {
             background.push(Background::start("docs", &check::docs(&[]))?);
             // In the foreground, because the number of seeds depends on the processor time that they get.
-            shell::step("fresh seeds", || shell::run(&mut simulate()))?;
+            shell::step("fresh seeds", || {
+                explore::simulate(&["--fresh-seeds-for", FRESH_SEEDS_FOR])
+            })?;
             shell::step("the differential suite", || {
                 differential::run(&["run", "--seeds", DIFFERENTIAL_SEEDS])
             })?;
@@ -332,12 +334,6 @@ fn build() -> anyhow::Result<()> {
 
 fn binary() -> PathBuf {
     std::env::var_os("TOMBOLO_BINARY").map_or_else(|| shell::target().join("debug/tombolo"), PathBuf::from)
-}
-
-fn simulate() -> Command {
-    let mut command = Command::new(binary());
-    command.args(["sim", "--fresh-seeds-for", FRESH_SEEDS_FOR]);
-    command
 }
 
 /// `None` where a program is missing, and the tests on real Kubernetes are skipped.

@@ -12,7 +12,6 @@ use fleet_api::install::{GroupResources, MemberOptions};
 use fleet_client::resolve::{SelectBy, Selection, Target};
 use fleet_client::{Hub, HubLocation, Namespaces};
 use jiff::SignedDuration;
-use sim::{SimConfig, SimFailure};
 use standalone::UpConfig;
 use tombolo_node::conversion;
 use tombolo_node::process::{self, shutdown_on_signal};
@@ -20,7 +19,7 @@ use tombolo_node::process::{self, shutdown_on_signal};
 use crate::args::{
     ClientCommand, Command, CreateArgs, DeleteArgs, ExplainArgs, FileArgs, HubArgs, ImportAction, ImportArgs,
     JoinArgs, LeaveArgs, LogsArgs, MemberArgs, MetadataArgs, PlanArgs, RoleCommand, RoleName, RolloutAction,
-    RolloutArgs, SimArgs, UpArgs,
+    RolloutArgs, UpArgs,
 };
 use crate::output::{CommandOutput, OnWriteError};
 use crate::{products, recovery, roles, status};
@@ -95,10 +94,6 @@ impl From<standalone::Error> for Failure {
 }
 
 pub(crate) fn run(command: Command) -> Result<(), Failure> {
-    if let Command::Sim(args) = command {
-        // The simulation starts its own runtimes, with virtual time.
-        return sim(&args);
-    }
     let workers = std::thread::available_parallelism().map_or(2, |count| count.get().max(2));
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(workers).enable_all();
@@ -130,7 +125,6 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             let outcome = crate::console::run(args, &mut out).await;
             out.finish(outcome)
         }
-        Command::Sim(_) => unreachable!("it was run before there was a runtime"),
         Command::UpgradeStaticPod(args) => {
             let upgrade = args.upgrade().map_err(Failure::usage)?;
             Ok(upgrade
@@ -555,72 +549,6 @@ fn diff_exit_code(outcome: Result<(), cli::Error>) -> Result<(), Failure> {
             }
         }
     })
-}
-
-fn sim(args: &SimArgs) -> Result<(), Failure> {
-    // The exit code is the result, so a closed output does not stop the run.
-    let mut out = CommandOutput::new(std::io::stdout(), OnWriteError::Continue);
-    let outcome = simulate(args, &mut out);
-    out.finish(outcome)
-}
-
-const MAX_SIMULATED_CLUSTERS: usize = 5_000;
-/// Runs with up to this many clusters finish too quickly to need progress messages.
-const SMALL_FLEET: usize = 30;
-
-fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
-    let failed = |failure: Box<SimFailure>| Failure {
-        error: Some(failure.into()),
-        code: 1,
-    };
-    if args.clusters == 0 || args.clusters > MAX_SIMULATED_CLUSTERS {
-        return Err(Failure::usage(anyhow::anyhow!(
-            "--clusters {}: must be between 1 and {MAX_SIMULATED_CLUSTERS}",
-            args.clusters
-        )));
-    }
-    let large = args.clusters > SMALL_FLEET;
-    let config = |seed| SimConfig {
-        faults: args
-            .faults
-            .unwrap_or_else(|| SimConfig::default_faults(args.clusters)),
-        clusters: args.clusters,
-        git: args.git,
-        duration: args
-            .duration
-            .map(|duration| Duration::try_from(duration).unwrap_or_default()),
-        seed,
-    };
-    if let Some(limitation) = sim::LIMITATION {
-        writeln!(std::io::stderr(), "warning: {limitation}").map_err(anyhow::Error::from)?;
-    }
-    let Some(time_limit) = args.fresh_seeds_for else {
-        let config = config(args.seed.unwrap_or(1));
-        let outcome = if large || args.duration.is_some() {
-            // Progress messages are best effort.
-            let progress = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
-            sim::run_with_progress(&config, progress)
-        } else {
-            sim::run(&config)
-        };
-        if args.trace {
-            let trace = outcome
-                .as_ref()
-                .map_or_else(|failure| &failure.trace, |report| &report.trace);
-            trace
-                .iter()
-                .try_for_each(|line| writeln!(out, "{line}"))
-                .map_err(anyhow::Error::from)?;
-        }
-        let report = outcome.map_err(failed)?;
-        return Ok(writeln!(out, "{report}").map_err(anyhow::Error::from)?);
-    };
-    let env = Env::system();
-    // Keep the seed short enough to type.
-    let first = args.seed.unwrap_or_else(|| env.random_u64() % 1_000_000_000);
-    let end = env.now() + time_limit;
-    let runs = sim::run_seeds(config(first), || env.now() < end, out).map_err(failed)?;
-    Ok(writeln!(out, "{runs} seeds passed, starting at {first}").map_err(anyhow::Error::from)?)
 }
 
 fn up_config(mut args: UpArgs) -> anyhow::Result<UpConfig> {

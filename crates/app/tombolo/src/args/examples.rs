@@ -13,11 +13,6 @@ tombolo console
 tombolo console --context hub
 # Try single sign-on
 tombolo console --oidc-issuer-url https://login.example.com --oidc-client-id tombolo"),
-    ("sim", "# Run one seed, or new seeds for a minute
-tombolo sim --seed 7
-tombolo sim --fresh-seeds-for 60s
-# Simulate 1,000 clusters for an hour of virtual time
-tombolo sim --seed 7 --clusters 1000 --for 1h"),
     ("apply", "# Deliver an application to the clusters labeled env=prod
 tombolo apply -f app.yaml --subscription web --to env=prod
 # Deliver a new version to the same clusters

@@ -15,8 +15,8 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Other commands", &["import", "simulate-edgex", "completion", "version"]),
 ];
 
-/// Commands for Tombolo's developers and its own pods. Only the reference lists them.
-const HIDDEN: [&str; 3] = ["sim", "upgrade-agent", "upgrade-static-pod"];
+/// Commands for Tombolo's own pods. Only the reference lists them.
+const HIDDEN: [&str; 2] = ["upgrade-agent", "upgrade-static-pod"];
 
 /// Replaces the list of commands in the help of `root`.
 pub(super) fn add(root: clap::Command) -> clap::Command {

@@ -9,7 +9,6 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 use fleet_api::gates;
 use fleet_api::install::HubClusterOptions;
-use jiff::SignedDuration;
 
 use super::plane::ControlPlaneArgs;
 
@@ -250,32 +249,6 @@ impl RoleName {
             Self::Console => None,
         }
     }
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct SimArgs {
-    /// The seed; the same seed gives an identical trace [default: 1, or a random first seed with --fresh-seeds-for].
-    #[arg(long)]
-    pub(crate) seed: Option<u64>,
-    /// Run one seed after another for this much real time, such as `60s`, and stop at the first failure.
-    #[arg(long, value_name = "DURATION")]
-    pub(crate) fresh_seeds_for: Option<SignedDuration>,
-    /// The maximum number of faults in the first phase; later phases have half as many [default: 6, or one per 20
-    /// clusters if that is more].
-    #[arg(long, value_name = "N")]
-    pub(crate) faults: Option<usize>,
-    /// The number of member clusters, at most 5,000; each needs 5 to 10 MB of memory.
-    #[arg(long, value_name = "N", default_value_t = 3)]
-    pub(crate) clusters: usize,
-    /// Keep generating changes for this much virtual time, such as `1h` [default: one short scenario].
-    #[arg(long = "for", value_name = "DURATION")]
-    pub(crate) duration: Option<SignedDuration>,
-    /// Deliver from a simulated Git repository with every seed, instead of one in eight.
-    #[arg(long)]
-    pub(crate) git: bool,
-    /// Print the trace: every write and fault, up to the last million.
-    #[arg(long)]
-    pub(crate) trace: bool,
 }
 
 #[derive(Debug, Args)]

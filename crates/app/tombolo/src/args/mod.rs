@@ -38,7 +38,7 @@ pub(crate) use fleet::{
     LeaveArgs, MemberArgs, MetadataArgs, PlanArgs, RolloutAction, RolloutArgs, ScaleArgs,
 };
 pub(crate) use import::{ImportAction, ImportArgs};
-pub(crate) use local::{InstallArgs, RestoreArgs, RoleName, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
+pub(crate) use local::{InstallArgs, RestoreArgs, RoleName, SummaryArgs, SummaryFormat, UpArgs};
 pub(crate) use logs::LogsArgs;
 pub(crate) use pools::PoolsArgs;
 pub(crate) use recovery::RecoveryCommand;
@@ -84,7 +84,6 @@ impl Cli {
             Command::Role(RoleCommand::Pools(args)) => Some(&args.role.log),
             Command::Up(_)
             | Command::Console(_)
-            | Command::Sim(_)
             | Command::SimulateEdgex(_)
             | Command::UpgradeStaticPod(_)
             | Command::UpgradeAgent(_)
@@ -103,24 +102,6 @@ pub(crate) enum Command {
     /// With the admin kubeconfig of a running `tombolo up`, this prints a URL and exits. With any other kubeconfig it
     /// serves the console on loopback until Ctrl-C, and every request has that kubeconfig's permissions.
     Console(ConsoleArgs),
-    /// Run a deterministic simulation of a fleet with injected faults.
-    ///
-    /// The real code of the agents, tunnels, hub, scheduler and controllers runs in one process, on simulated disks,
-    /// clocks and networks. An application is delivered, changed, moved between clusters and deleted, while clusters
-    /// leave and join. The seed decides the faults: partitions, lost responses, duplicated or delayed writes and
-    /// events, clock jumps, full disks, and crashes between any two writes.
-    ///
-    /// Every write is checked: nothing is created outside a Subscription, nothing desired or foreign is deleted, moving
-    /// replicas stay above their minimum, and revisions and generations only increase. After a period without faults
-    /// the fleet must have converged: each object is where it belongs and nowhere else, deletions have finished,
-    /// statuses are correct, and there are no needless writes.
-    ///
-    /// Some seeds deliver from Git instead, with random commits, reverts and force-pushes. When a Source is
-    /// Ready, each of its clusters must have exactly what a fresh build of its commit gives.
-    ///
-    /// Exit code 0 means that no invariant was violated. Otherwise the seed, the violation, the faults and the command that
-    /// replays the run are printed.
-    Sim(SimArgs),
     /// Serve a simulated EdgeX from memory, to try `tombolo iot` without one.
     SimulateEdgex(crate::edgex::SimulateEdgexArgs),
     #[command(flatten)]

@@ -129,7 +129,6 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
     }
     let known = [
         "up",
-        "sim",
         "simulate-edgex",
         "restore",
         "import",

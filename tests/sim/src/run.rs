@@ -16,12 +16,13 @@ use serde_json::Value;
 use storage_api::Key;
 use tokio::task::JoinSet;
 
+use super::SimConfig;
 use super::fault::{Fault, FaultWindow, PlannedFault, plan};
 use super::fleet::{Extensions, Fleet};
 use super::invariants::Goal;
+use super::report::is_heartbeat;
 use super::trace::Trace;
 use super::world::{CLUSTERS, HUB, MANIFESTS, SUBSCRIPTIONS};
-use super::{SimConfig, is_heartbeat};
 
 /// How long convergence may take once the faults have ended.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);

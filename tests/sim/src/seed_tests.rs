@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use sim::{SimConfig, SimReport, run, run_going_back, run_paired_edits};
+use crate::config::{Scenario, SimConfig};
+use crate::report::SimReport;
+use crate::simulation::run;
+use crate::trace::Trace;
 
 fn run_ok(config: SimConfig) -> SimReport {
-    run(&config).unwrap_or_else(|failure| panic!("{failure}"))
+    run(&config, Trace::default()).unwrap_or_else(|failure| panic!("{failure}"))
 }
 
 #[test]
@@ -30,7 +33,11 @@ fn the_same_seed_gives_the_same_trace() {
 /// stays removed.
 #[test]
 fn edits_that_are_made_together_take_effect_together() {
-    run_paired_edits(5).unwrap_or_else(|failure| panic!("{failure}"));
+    run_ok(SimConfig {
+        faults: 0,
+        scenario: Some(Scenario::PairedEdits),
+        ..SimConfig::new(5)
+    });
 }
 
 #[test]
@@ -84,7 +91,10 @@ fn two_applications_with_the_same_names_never_change_each_other() {
 }
 
 fn go_back(seed: u64, steps: [&str; 2]) {
-    let report = run_going_back(seed).unwrap_or_else(|failure| panic!("{failure}"));
+    let report = run_ok(SimConfig {
+        scenario: Some(Scenario::GoingBackShort),
+        ..SimConfig::new(seed)
+    });
     for step in steps.map(|it| format!("{it} begins")) {
         assert!(report.trace.iter().any(|it| it.ends_with(&step)), "{step}");
     }
@@ -143,7 +153,7 @@ fn a_release_whose_install_was_interrupted_is_uninstalled() {
 
 fn run_git(seed: u64, steps: &[&str]) {
     let report = run_ok(SimConfig {
-        git: true,
+        scenario: Some(Scenario::Git),
         ..SimConfig::new(seed)
     });
     for step in steps {

@@ -440,7 +440,7 @@ mod tests {
             clusters: 1,
             ..SimConfig::new(1)
         };
-        let outcome = crate::record(&config, Trace::default(), |config, trace| {
+        let outcome = crate::simulation::record(&config, Trace::default(), |config, trace| {
             Box::pin(async move {
                 let mut git = Git::start(config, trace).await?;
                 git.server.freeze_builds();
@@ -464,7 +464,7 @@ mod tests {
             clusters: 1,
             ..SimConfig::new(11)
         };
-        let outcome = crate::record(&config, Trace::default(), |config, trace| {
+        let outcome = crate::simulation::record(&config, Trace::default(), |config, trace| {
             Box::pin(async move {
                 let mut git = Git::start(config, trace).await?;
                 let Layout { items, apps, .. } = &mut git.author.layout;
