@@ -24,7 +24,7 @@ use crate::agents::NAMESPACE;
 use crate::figures::quantile;
 use crate::search::members::Members;
 use crate::search::{count, import, until};
-use crate::servers::{self, Process};
+use crate::servers;
 use crate::tunnels::{Agents, LISTEN, await_ready, bootstrap_token, write_ca};
 
 const TEMPLATES: ApiResource = ApiResource::namespaced("shadow", "v1alpha1", "configmaps", "ConfigMap");
@@ -307,7 +307,7 @@ pub(crate) async fn run(parts: &[&str], realkube: &Path, scratch: &Path) -> anyh
     command
         .args(["up", "--no-member-import", "--listen", LISTEN, "--data-dir"])
         .arg(scratch.join("hub"));
-    let _hub = Process::start(&mut command, scratch)?;
+    let _hub = servers::start(&mut command, scratch)?;
     let (hub, searched) = (
         await_ready(&scratch.join("hub/kubeconfig")).await?,
         Members::start(PODS).await?,

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::console::{Visitor, fill, pages};
 use crate::search::until;
-use crate::servers::{self, Process};
+use crate::servers;
 use crate::tunnels::Hub;
 
 const CLUSTERS: usize = 1_000;
@@ -87,7 +87,7 @@ pub(crate) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     let folder = scratch.join("shared-console");
     std::fs::create_dir_all(&folder)?;
     std::fs::write(folder.join("secret"), "console-secret")?;
-    let _provider = Process::start(
+    let _provider = servers::start(
         Command::new(realkube.join("bin/oidc-provider")).arg(PROVIDER_PORT),
         &folder,
     )?;
@@ -97,7 +97,7 @@ pub(crate) async fn run(realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
     command
         .arg("--oidc-client-secret-file")
         .arg(folder.join("secret"));
-    let console = Process::start(command.arg("--data-dir").arg(scratch.join("hub")), &folder)?;
+    let console = servers::start(command.arg("--data-dir").arg(scratch.join("hub")), &folder)?;
     until("the console", async || {
         Ok(Visitor::sign_in(CONSOLE, "nobody@nowhere").await.is_ok())
     })

@@ -23,7 +23,7 @@ pub(crate) async fn measure(scratch: &Path) -> anyhow::Result<(f64, f64)> {
         .args(["up", "--demo", "--listen", "127.0.0.1:0", "--data-dir"])
         .arg(folder.join("data"));
     let start = Instant::now();
-    let process = servers::Process::start(&mut command, &folder)?;
+    let process = servers::start(&mut command, &folder)?;
     loop {
         let said = std::fs::read_to_string(folder.join(servers::LOG))?;
         if said.contains(DONE) {

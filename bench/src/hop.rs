@@ -198,7 +198,7 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
         command
             .args(["up", "--members", "0", "--listen", listen, "--data-dir"])
             .arg(&data);
-        Ok((Process::start(&mut command, scratch)?, data.join("kubeconfig")))
+        Ok((servers::start(&mut command, scratch)?, data.join("kubeconfig")))
     };
     let (_hub_process, hub_kubeconfig) = plane("hub", HUB)?;
     let (_child_process, child_kubeconfig) = plane("child", CHILD)?;
@@ -226,7 +226,7 @@ async fn whole_way(scratch: &Path, figures: &mut Figures) -> anyhow::Result<()> 
         .arg(scratch.join("ca.pem"))
         .arg("--kubeconfig")
         .arg(&child_kubeconfig);
-    let agent = Process::start(&mut command, scratch)?;
+    let agent = servers::start(&mut command, scratch)?;
     let through = through_hub(scratch, &hub_kubeconfig).await?;
 
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});

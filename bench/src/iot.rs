@@ -165,7 +165,7 @@ async fn measure(server: &Server, devices: usize, folder: &Path) -> anyhow::Resu
         .arg(&server.kubeconfig);
 
     let (start, server_before) = (Instant::now(), server.processor_seconds()?);
-    let dock = Process::start(&mut command, folder)?;
+    let dock = servers::start(&mut command, folder)?;
     until("all are synced", || {
         states.list().iter().filter(|it| it.0).count() == devices
     })
@@ -213,7 +213,7 @@ async fn measure(server: &Server, devices: usize, folder: &Path) -> anyhow::Resu
     let megabytes = |dock: &Process| anyhow::Ok(dock.memory_kib("VmHWM")? * 1_024.0 / 1e6);
     let peak = megabytes(&dock)?;
     drop(dock);
-    let dock = Process::start(&mut command, folder)?;
+    let dock = servers::start(&mut command, folder)?;
     sleep(IDLE).await;
     ensure!(
         edgex.writes.load(Relaxed) == EDITS,

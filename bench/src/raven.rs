@@ -183,7 +183,7 @@ async fn await_ping(from: &str, to: usize) -> anyhow::Result<()> {
 
 async fn throughput(from: &str, to: &str, subnet: u8, seconds: u32, scratch: &Path) -> anyhow::Result<f64> {
     await_ping(from, subnet.into()).await?;
-    let _server = Process::start(inside(&format!("{to}-pod"), "iperf3").arg("-s"), scratch)?;
+    let _server = servers::start(inside(&format!("{to}-pod"), "iperf3").arg("-s"), scratch)?;
     let line = format!("60 iperf3 --json -c 10.244.{subnet}.2 -t {seconds}");
     retry(async || {
         let result: Value = serde_json::from_str(&output(
@@ -210,7 +210,7 @@ fn wireguard_go(program: &Path, scratch: &Path) -> anyhow::Result<Vec<Process>> 
                 .args(["-c", &format!("umask 077; wg genkey >{node}.key")])
                 .current_dir(scratch),
         )?;
-        processes.push(Process::start(
+        processes.push(servers::start(
             inside(node, program).args(["-f", &format!("wg-{node}")]),
             scratch,
         )?);
@@ -241,7 +241,7 @@ impl Network {
         let mut up = Command::new(servers::tombolo()?);
         up.args(["up", "--members", "0", "--listen", "10.77.0.1:6443", "--data-dir"])
             .arg(scratch.join("data"));
-        let up = Process::start(&mut up, scratch)?;
+        let up = servers::start(&mut up, scratch)?;
         let files = vec![scratch.join("data/kubeconfig")];
         let client = retry(async || Ok(Client::from_kubeconfig_files(files.clone()).await?)).await?;
         let mut network = Self {
@@ -316,7 +316,7 @@ impl Network {
         let mut command = inside(node, servers::tombolo_node()?);
         command.args(["raven", "--node-name", node, "--node-ip", address]);
         command.arg("--state-dir").arg(self.scratch.join(node));
-        Process::start(
+        servers::start(
             command
                 .arg("--kubeconfig")
                 .arg(self.scratch.join("data/kubeconfig")),

@@ -163,7 +163,7 @@ impl Hub {
             ])
             .arg(&data)
             .args(flags);
-        let process = Process::start(&mut command, scratch)?;
+        let process = servers::start(&mut command, scratch)?;
         let client = await_ready(&kubeconfig).await?;
         Ok(Self { process, client })
     }

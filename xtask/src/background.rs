@@ -1,18 +1,17 @@
 //! Steps that run at a low priority, on the processor time that the other steps leave.
 
 use std::fs::File;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context as _, ensure};
+use rig::Process;
 
 use crate::shell;
 
 /// A running step. Dropping it kills its process; a compiler that this has started finishes by itself.
 pub(crate) struct Background {
     name: String,
-    child: Child,
-    log: PathBuf,
+    process: Process,
 }
 
 impl Background {
@@ -20,13 +19,13 @@ impl Background {
     pub(crate) fn start(name: &str, command: &Command) -> anyhow::Result<Self> {
         std::fs::create_dir_all(shell::target())?;
         let log = shell::target().join(format!("{}.log", name.replace(' ', "-")));
-        let file = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
+        File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
         shell::say(&format!(
             "==> {name}: in the background, output in {}",
             log.display()
         ));
-        let child = Command::new("nice")
-            .args(["-n", "19"])
+        let mut nice = Command::new("nice");
+        nice.args(["-n", "19"])
             .arg(command.get_program())
             .args(command.get_args())
             .envs(
@@ -34,31 +33,21 @@ impl Background {
                     .get_envs()
                     .filter_map(|(name, value)| Some((name, value?))),
             )
-            .current_dir(shell::root())
-            .stdin(Stdio::null())
-            .stdout(file.try_clone()?)
-            .stderr(file)
-            .spawn()
-            .with_context(|| format!("cannot start nice {command:?}"))?;
-        let name = name.to_owned();
-        Ok(Self { name, child, log })
+            .current_dir(shell::root());
+        Ok(Self {
+            name: name.to_owned(),
+            process: Process::spawn(&mut nice, &log)?,
+        })
     }
 
     /// Waits for its end, and prints its output.
     pub(crate) fn wait(mut self) -> anyhow::Result<()> {
         shell::step(&format!("wait for {}", self.name), || {
-            let status = self.child.wait()?;
-            shell::say(&String::from_utf8_lossy(&std::fs::read(&self.log)?));
+            let status = self.process.wait()?;
+            shell::say(&self.process.output());
             ensure!(status.success(), "it ended with {status}");
             Ok(())
         })
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ended_already = self.child.kill();
-        let _reaped = self.child.wait();
     }
 }
 

@@ -1,6 +1,5 @@
 //! The differential suite, with a kube-apiserver of its own.
 
-use std::path::Path;
 use std::process::Command;
 
 use crate::{realkube, shell};
@@ -17,6 +16,11 @@ pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
     // With the whole workspace's features, so that nothing is built twice.
     let build = "build --quiet --locked --workspace --bin differential";
     shell::run(&mut shell::cargo(&build.split(' ').collect::<Vec<_>>()))?;
+    let plane = rig::ControlPlane::start(
+        &directory,
+        "differential",
+        &[("PARTS", "api"), ("API_FLAGS", API_FLAGS)],
+    )?;
     let everything = ["run", "--report", "tests/reports/differential.md"];
     let mut suite = Command::new(shell::target().join("debug/differential"));
     suite
@@ -27,19 +31,6 @@ pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
         })
         .current_dir(shell::root())
         .env("API_FLAGS", API_FLAGS)
-        .env("KUBECONFIG", directory.join("cp/differential/admin.kubeconfig"));
-    let port = shell::free_ports()?.to_string();
-    control_plane("down", &port, &directory)?;
-    let outcome = control_plane("up", &port, &directory).and_then(|()| shell::run(&mut suite));
-    outcome.and(control_plane("down", &port, &directory))
-}
-
-fn control_plane(verb: &str, port: &str, directory: &Path) -> anyhow::Result<()> {
-    shell::run(
-        Command::new("bash")
-            .arg(shell::root().join("tests/realkube/control-plane.sh"))
-            .args([verb, "differential", port])
-            .arg(directory)
-            .envs([("PARTS", "api"), ("PURGE", "1"), ("API_FLAGS", API_FLAGS)]),
-    )
+        .env("KUBECONFIG", plane.kubeconfig());
+    shell::run(&mut suite)
 }

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
@@ -117,16 +116,6 @@ pub(crate) fn has(program: &str, argument: &str) -> bool {
         .arg(argument)
         .output()
         .is_ok_and(|output| output.status.success())
-}
-
-/// The first of three consecutive loopback ports that are free now. They lie below those of the end-to-end tests, and
-/// below the ephemeral ports, which an outgoing connection may take at any time.
-pub(crate) fn free_ports() -> anyhow::Result<u16> {
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    (19_000..20_000)
-        .step_by(10)
-        .find(|first| (*first..first + 3).all(is_free))
-        .context("no three consecutive ports are free from 19000 to 19999")
 }
 
 /// The folder that cargo builds into.

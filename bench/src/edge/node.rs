@@ -118,7 +118,7 @@ impl Node {
     pub(super) async fn restart(&mut self) -> anyhow::Result<Duration> {
         self.process = None;
         let began = Instant::now();
-        self.process = Some(Process::start(&mut self.command, &self.folder)?);
+        self.process = Some(servers::start(&mut self.command, &self.folder)?);
         let address = (ip(self.index), STATUS_PORT).into();
         let is_ready = async || {
             Connection::to(address, "bench")

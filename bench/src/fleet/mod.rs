@@ -173,7 +173,7 @@ async fn real(
         .arg("--kubeconfig")
         .arg(&server.kubeconfig);
     let begin = std::time::Instant::now();
-    let process = servers::Process::start(&mut command, scratch)?;
+    let process = servers::start(&mut command, scratch)?;
     bound.wait().await?;
     let seconds = begin.elapsed().as_secs_f64();
     let taken = Taken {

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::setup::{JSON, add_clusters, create, wait_for_descriptions};
 use crate::client::Client;
-use crate::servers::{self, Process, Server, Up};
+use crate::servers::{self, Server, Up};
 
 const IDLE: Duration = Duration::from_secs(120);
 const REPOSITORIES: &str = r"for repository in $(seq 0 49); do git init -qb main work/$repository; cd work/$repository
@@ -90,7 +90,7 @@ async fn sources(realkube: &Path, folder: &Path) -> anyhow::Result<String> {
         folder,
         &format!("TOMBOLO_REALKUBE={realkube:?} {script:?} install; {REPOSITORIES}"),
     )?;
-    let _git = Process::start(
+    let _git = servers::start(
         Command::new(script)
             .arg(folder)
             .arg(git.port().to_string())

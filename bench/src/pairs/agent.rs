@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{deliver, peak_mb};
 use crate::figures::Figures;
-use crate::servers::{self, Process, Server};
+use crate::servers::{self, Server};
 use crate::tunnels::{Hub, LISTEN, await_tunnels, metric};
 
 pub(super) async fn run(scratch: &Path) -> anyhow::Result<Figures> {
@@ -36,7 +36,7 @@ pub(super) async fn run(scratch: &Path) -> anyhow::Result<Figures> {
         .arg(&member.kubeconfig);
     let watches = || metric(&client, &["apiserver_longrunning_requests"]);
     let (before, mut figures) = (watches().await?, Figures::default());
-    let agent = Process::start(&mut command, scratch)?;
+    let agent = servers::start(&mut command, scratch)?;
     await_tunnels(&hub, 1).await?;
     for range in [0..50, 50..500] {
         deliver(&hub.client, range.clone(), |_| json!({})).await?;

@@ -98,7 +98,7 @@ impl Fleet {
                 .arg("--data-dir")
                 .arg(&data);
             members.push((
-                Process::start(&mut up, scratch)?,
+                servers::start(&mut up, scratch)?,
                 await_ready(&data.join("kubeconfig")).await?,
             ));
             agent.args([
@@ -122,7 +122,7 @@ impl Fleet {
                     "--cluster-reg-parent-ca",
                 ])
                 .arg(scratch.join("ca.pem"));
-            agents.push(Process::start(
+            agents.push(servers::start(
                 agent.arg("--kubeconfig").arg(data.join("kubeconfig")),
                 scratch,
             )?);

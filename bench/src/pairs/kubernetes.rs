@@ -167,7 +167,7 @@ async fn measure(
             .args(arguments)
             .args(["--leader-elect=false", "--kubeconfig"])
             .arg(&server.kubeconfig);
-        processes.push(Process::start(&mut command, scratch)?);
+        processes.push(servers::start(&mut command, scratch)?);
     }
     let mut found = 0;
     while found < pairs as u64 && start.elapsed() < LIMIT {

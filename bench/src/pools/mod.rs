@@ -17,7 +17,7 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use self::data::{NODES_PER_POOL, SITE_LABEL, Size};
-use crate::servers::{self, Kind, Process, Server};
+use crate::servers::{self, Kind, Server};
 
 const EVENTS: &str = "resource=\"events\"";
 const WEBHOOK_PORT: &str = "17310";
@@ -125,7 +125,7 @@ async fn measure(
         .envs([("WEBHOOK_HOST", "127.0.0.1"), ("WEBHOOK_PORT", WEBHOOK_PORT)])
         .env("WEBHOOK_CERT_DIR", scratch.join("certificates"));
     let (before, began) = (writes(&client, "").await?, Instant::now());
-    let process = Process::start(&mut command, scratch)?;
+    let process = servers::start(&mut command, scratch)?;
     while let Some((informer, _)) = goals
         .iter()
         .find(|(informer, wanted)| informer.list().iter().filter(|it| ***it).count() != *wanted)

@@ -188,7 +188,7 @@ async fn on_postgres(peer: Option<&Path>, realkube: &Path, scratch: &Path) -> an
             .arg(&server.kubeconfig)
             .arg("--storage-config")
             .arg(&storage);
-        Process::start(command.current_dir(scratch), scratch)
+        servers::start(command.current_dir(scratch), scratch)
     };
     let (port, kubeconfig) = (format!("--secure-port={PORT}"), server.kubeconfig.display());
     let delegation =
@@ -243,7 +243,7 @@ async fn up(program: &Path, flags: &[&str], scratch: &Path) -> anyhow::Result<(P
     command
         .args(["up", "--listen", "127.0.0.1:0", "--data-dir"])
         .arg(scratch.join("data"));
-    let process = Process::start(command.args(flags), scratch)?;
+    let process = servers::start(command.args(flags), scratch)?;
     until("up", async || Ok(kubeconfig.exists())).await?;
     Ok((process, client(&kubeconfig, None).await?))
 }

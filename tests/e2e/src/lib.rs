@@ -13,8 +13,6 @@ mod joined;
 mod kubectl;
 mod machine;
 mod node;
-mod ports;
-mod process;
 mod realkube;
 mod suite;
 mod templates;
@@ -24,7 +22,6 @@ pub mod vault;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 pub use browser::{Browser, ENTER};
 pub use cluster::Cluster;
@@ -33,9 +30,8 @@ pub use joined::{agent_in, joined_agent};
 pub use kubectl::{Kubectl, Running};
 pub use machine::Machine;
 pub use node::{IMAGE, RealNode, Site};
-pub use ports::free_ports;
-pub use process::{Process, tombolo};
 pub use realkube::ControlPlane;
+pub use rig::{Process, free_ports, wait_for};
 pub use suite::{Ours, Suite, deployment};
 pub use templates::{Templates, plain_http};
 pub use up::Up;
@@ -109,25 +105,9 @@ pub fn contains(text: &str, wanted: &[&str]) {
     }
 }
 
-/// Asks again until the answer is something, for at most `limit`.
-///
-/// # Panics
-/// When the time is over, with what was waited for and the last complaint.
-pub fn wait_for<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let start = Instant::now();
-    loop {
-        let asked = Instant::now();
-        match ask() {
-            Ok(answer) => return answer,
-            Err(complaint) => {
-                assert!(
-                    start.elapsed() < limit,
-                    "{what}: not within {limit:?}: {complaint}"
-                );
-            }
-        }
-        // Most polls start kubectl, and must leave the CPU to what they wait for.
-        let pause = 3 * asked.elapsed();
-        std::thread::park_timeout(pause.clamp(Duration::from_millis(150), Duration::from_secs(1)));
-    }
+/// The program under test with a command line.
+pub fn tombolo(bench: &Bench, line: &[&str]) -> Command {
+    let mut command = Command::new(&bench.binary);
+    command.args(line).env("KUBECACHEDIR", bench.kubectl_cache());
+    command
 }

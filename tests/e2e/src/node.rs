@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::realkube::scripts;
 use crate::{Bench, ControlPlane, Process, wait_for};
 
 /// Names the folder of a [`Site`], inside it.
@@ -244,7 +243,7 @@ impl Drop for RealNode {
 
 pub(crate) fn script(name: &str) -> Command {
     let mut command = Command::new("bash");
-    command.arg(scripts().join(name));
+    command.arg(rig::kit_scripts().join(name));
     command
 }
 

@@ -1,38 +1,21 @@
-//! Real control planes, through the scripts in `tests/realkube`.
+//! Real control planes, with kubectl and with panics instead of errors.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use crate::{Bench, Kubectl, free_ports};
+use crate::{Bench, Kubectl};
 
 /// A running control plane: etcd, kube-apiserver and what else was asked for. Dropping it ends it and its data.
 #[derive(Debug)]
 pub struct ControlPlane {
     bench: Bench,
-    name: String,
-    port: u16,
-    flags: String,
-}
-
-pub(crate) fn scripts() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("tests/e2e lies in tests")
-        .join("realkube")
+    plane: rig::ControlPlane,
 }
 
 /// Adds nodes for kwok to any cluster.
 pub(crate) fn add_nodes(bench: &Bench, kubeconfig: &Path, count: usize) {
-    let status = Command::new("bash")
-        .arg(scripts().join("fake-nodes.sh"))
-        .arg(count.to_string())
-        .arg(kubeconfig)
-        .arg(bench.realkube.join("bin/kubectl"))
-        .env("KUBECACHEDIR", bench.kubectl_cache())
-        .status()
-        .expect("bash starts");
-    assert!(status.success(), "fake-nodes.sh failed");
+    let kubectl = bench.realkube.join("bin/kubectl");
+    rig::add_nodes(&kubectl, bench.kubectl_cache(), kubeconfig, count).expect("the nodes are added");
 }
 
 impl ControlPlane {
@@ -50,15 +33,18 @@ impl ControlPlane {
     /// # Panics
     /// When it does not become ready.
     pub fn start_with(bench: &Bench, name: &str, parts: &str, flags: &str) -> Self {
-        let plane = Self {
+        // Aggregated APIs are reached by the Service's name: the hub under test runs outside the cluster, behind a
+        // Service of type ExternalName, which endpoint routing refuses.
+        let flags = format!("--enable-aggregator-routing=false {flags}");
+        let plane = rig::ControlPlane::start(
+            &bench.realkube,
+            name,
+            &[("PARTS", parts), ("API_FLAGS", flags.as_str())],
+        );
+        Self {
             bench: bench.clone(),
-            name: name.to_owned(),
-            port: free_ports(),
-            flags: flags.to_owned(),
-        };
-        plane.script("down", parts);
-        plane.script("up", parts);
-        plane
+            plane: plane.expect("the control plane starts"),
+        }
     }
 
     /// Stops it, lets `change` work on etcd's data directory, and starts etcd and kube-apiserver again.
@@ -66,9 +52,9 @@ impl ControlPlane {
     /// # Panics
     /// When it does not become ready.
     pub fn restart(&self, change: impl FnOnce(&Path)) {
-        self.run_script("down", "api", "");
-        change(&self.kubeconfig().with_file_name("etcd"));
-        self.script("up", "api");
+        self.control("down", ("PURGE", ""));
+        change(&self.plane.path("etcd"));
+        self.control("up", ("PARTS", "api"));
     }
 
     /// Restarts it with the same data, and with a new cluster CA and new certificates.
@@ -76,7 +62,7 @@ impl ControlPlane {
     /// # Panics
     /// When it does not become ready.
     pub fn change_ca(&self, parts: &str) {
-        self.script("change-ca", parts);
+        self.control("change-ca", ("PARTS", parts));
     }
 
     /// Destroys it, and starts another at the same address, with new keys and no data.
@@ -84,39 +70,19 @@ impl ControlPlane {
     /// # Panics
     /// When it does not become ready.
     pub fn replace(&self, parts: &str) {
-        self.script("down", parts);
-        self.script("up", parts);
+        self.control("down", ("PURGE", "1"));
+        self.control("up", ("PARTS", parts));
     }
 
-    fn script(&self, verb: &str, parts: &str) {
-        self.run_script(verb, parts, "1");
-    }
-
-    fn run_script(&self, verb: &str, parts: &str, purge: &str) {
-        let status = Command::new("bash")
-            .arg(scripts().join("control-plane.sh"))
-            .args([verb, &self.name, &self.port.to_string()])
-            .arg(&self.bench.realkube)
-            .env("PARTS", parts)
-            .env("PURGE", purge)
-            // Aggregated APIs are reached by the Service's name: the hub under test runs outside the cluster, behind a
-            // Service of type ExternalName, which endpoint routing refuses.
-            .env(
-                "API_FLAGS",
-                format!("--enable-aggregator-routing=false {}", self.flags),
-            )
-            .status()
-            .expect("bash starts");
-        assert!(status.success(), "control-plane.sh {verb} {} failed", self.name);
+    fn control(&self, verb: &str, variable: (&str, &str)) {
+        self.plane
+            .control(verb, &[variable])
+            .expect("the script succeeds");
     }
 
     /// The administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
-        self.bench
-            .realkube
-            .join("cp")
-            .join(&self.name)
-            .join("admin.kubeconfig")
+        self.plane.kubeconfig()
     }
 
     pub fn kubectl(&self) -> Kubectl {
@@ -126,12 +92,12 @@ impl ControlPlane {
     pub fn url(&self) -> String {
         let host = std::env::var("ADVERTISE").unwrap_or_else(|_| "127.0.0.1".to_owned());
         let host = host.parse().expect("ADVERTISE is an IP address");
-        format!("https://{}", SocketAddr::new(host, self.port))
+        format!("https://{}", SocketAddr::new(host, self.plane.port))
     }
 
     /// Its CA certificate, as PEM.
     pub fn ca(&self) -> PathBuf {
-        self.bench.realkube.join("cp").join(&self.name).join("pki/ca.crt")
+        self.plane.path("pki/ca.crt")
     }
 
     /// Adds ready nodes that kwok runs.
@@ -150,7 +116,7 @@ impl ControlPlane {
         let token = self
             .kubectl()
             .run(&format!("-n {namespace} create token {account} --duration=1h"));
-        let path = folder.join(format!("{}-{account}.kubeconfig", self.name));
+        let path = folder.join(format!("{}-{account}.kubeconfig", self.plane.name));
         let text = format!(
             "apiVersion: v1\nkind: Config\nclusters: [{{name: c, cluster: {{server: \"{}\", \
              certificate-authority: \"{}\"}}}}]\nusers: [{{name: u, user: {{token: \"{}\"}}}}]\n\
@@ -161,11 +127,5 @@ impl ControlPlane {
         );
         std::fs::write(&path, text).expect("a kubeconfig can be written");
         path
-    }
-}
-
-impl Drop for ControlPlane {
-    fn drop(&mut self) {
-        self.script("down", "");
     }
 }

@@ -21,10 +21,9 @@ pub(crate) fn script(options: &Options, renderer: &Renderer, steps: &[Step], fai
             renderer.settings
         ),
         format!(
-            "TOMBOLO=${{TOMBOLO:-{}}} KIT=${{KIT:-{}}} PORT=${{PORT:-{}}}",
+            "TOMBOLO=${{TOMBOLO:-{}}} KIT=${{KIT:-{}}} PORT=${{PORT:-19000}}",
             options.rig.binary.display(),
             options.rig.kit.display(),
-            options.rig.port + 100
         ),
         format!(
             "SCRIPTS={} HELM=helm{} REAL={} PUSH={}",

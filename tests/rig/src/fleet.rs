@@ -25,7 +25,7 @@ pub fn hub_arguments(options: &Options, members: u16) -> String {
 impl Rig {
     /// Returns the hub and the members. `has_nodes` is for real members.
     pub fn start_fleet(&mut self, count: u16, has_nodes: bool) -> anyhow::Result<(Api, Vec<Api>)> {
-        let mut up = self.tombolo(&["up", "--listen", &format!("127.0.0.1:{}", self.options.port)]);
+        let mut up = self.tombolo(&["up", "--listen", &format!("127.0.0.1:{}", self.port)]);
         up.args(hub_arguments(&self.options, count).split(' '));
         self.spawn("hub", up)?;
         let kubeconfig = self.path("hub/kubeconfig");
@@ -58,7 +58,7 @@ impl Rig {
     fn join(&self, name: &str, kubeconfig: &Path) -> anyhow::Result<()> {
         let kubectl =
             |line: &str, input: &str| output(self.kubectl(kubeconfig)?.args(line.split(' ')), input);
-        let url = format!("https://127.0.0.1:{}", self.options.port);
+        let url = format!("https://127.0.0.1:{}", self.port);
         kubectl(
             "apply -f -",
             &output(

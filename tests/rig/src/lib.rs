@@ -1,23 +1,28 @@
-//! Runs the built program and real control planes as processes on loopback, for the tests that judge it from outside.
+//! Runs the built program and real control planes as processes on loopback, for all tests, benchmarks and tasks that need them.
 
+mod control_plane;
 mod fleet;
 mod http;
-mod processes;
+mod ports;
+pub mod process;
+mod rig;
 pub mod volumes;
+mod wait;
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+pub use crate::control_plane::{ControlPlane, add_nodes, kit_scripts};
 pub use crate::fleet::hub_arguments;
 pub use crate::http::Api;
-pub use crate::processes::{CONTROL_PLANE, Options, Rig, kit_scripts};
-
-const START_LIMIT: Duration = Duration::from_secs(180);
+pub use crate::ports::free_ports;
+pub use crate::process::Process;
+pub use crate::rig::{CONTROL_PLANE, Options, Rig};
+pub use crate::wait::{pause, retry, wait_for};
 
 pub fn say(text: &str) {
     let _closed_pipe = writeln!(std::io::stdout(), "{text}");
@@ -33,11 +38,6 @@ pub fn list(value: &Value) -> &[Value] {
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Waits between two checks of a condition.
-pub fn pause(duration: Duration) {
-    drop(Condvar::new().wait_timeout(lock(&Mutex::new(())), duration));
 }
 
 /// Runs a command with an input, and returns its output.
@@ -61,15 +61,4 @@ pub fn output(command: &mut Command, input: &str) -> anyhow::Result<String> {
         String::from_utf8_lossy(&output.stderr).trim()
     );
     Ok(String::from_utf8(output.stdout)?)
-}
-
-/// Repeats an attempt for as long as a server may take to start.
-pub fn retry<T>(what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let start = Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if start.elapsed() < START_LIMIT => pause(Duration::from_millis(300)),
-            outcome => return outcome.with_context(|| format!("{what} did not start")),
-        }
-    }
 }

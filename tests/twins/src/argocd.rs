@@ -61,7 +61,7 @@ fn registration(rig: &Rig) -> anyhow::Result<Value> {
 impl Argocd {
     pub(crate) fn start(rig: Rig, crds: &Path, impersonates: bool) -> anyhow::Result<Self> {
         let clusters = Clusters::start(rig, 2)?;
-        let (rig, port) = (&clusters.rig, clusters.rig.options.port);
+        let (rig, port) = (&clusters.rig, clusters.rig.port);
         clusters.kubectl(&format!("create -f {}", crds.display()), "")?;
         retry("a CRD", || {
             clusters.kubectl("wait crds --all --for=condition=Established", "")

@@ -26,7 +26,7 @@ fn path([api_version, plural]: [&str; 2], play: &Play<'_>) -> String {
 impl Flux {
     pub(crate) fn start(rig: Rig) -> anyhow::Result<Self> {
         let clusters = Clusters::start(rig, 1)?;
-        let (rig, port) = (&clusters.rig, clusters.rig.options.port);
+        let (rig, port) = (&clusters.rig, clusters.rig.port);
         let programs = rig.options.kit.join("flux-controllers");
         clusters.kubectl(&format!("create -f {}", programs.join("crds").display()), "")?;
         retry("a CRD", || {
@@ -90,10 +90,7 @@ impl Player for Flux {
     }
 
     fn url(&self, play: &Play<'_>) -> String {
-        format!(
-            "http://127.0.0.1:{}/{}.git",
-            self.clusters.rig.options.port, play.id
-        )
+        format!("http://127.0.0.1:{}/{}.git", self.clusters.rig.port, play.id)
     }
 
     fn add(&self, play: &Play<'_>) -> anyhow::Result<()> {

@@ -206,7 +206,7 @@ impl<'a> Side<'a> {
             .current_dir(self.folder)
             .env("PATH", &self.path)
             .env("KUBECONFIG", &self.server.kubeconfig);
-        self.processes.push(Process::start(&mut command, self.folder)?);
+        self.processes.push(servers::start(&mut command, self.folder)?);
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::observe::retry;
 use crate::agents::VERSION;
 use crate::fleet::sources::shell;
-use crate::servers::Process;
+use crate::servers::{self, Process};
 
 pub(super) const NAMESPACE: &str = "default";
 
@@ -65,7 +65,7 @@ impl Repository {
             .arg(folder)
             .arg(address.port().to_string())
             .env("TOMBOLO_REALKUBE", realkube);
-        let server = Process::start(&mut command, folder)?;
+        let server = servers::start(&mut command, folder)?;
         retry(async || Ok(tokio::net::TcpStream::connect(address).await?)).await?;
         Ok(Self {
             url: format!("http://{address}/all.git"),

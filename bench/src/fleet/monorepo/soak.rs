@@ -42,7 +42,7 @@ pub(crate) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
     let mut command = std::process::Command::new(servers::tombolo()?);
     command.arg("up").args(FLAGS).arg(repository.webhook_flag());
     command.env("TOMBOLO_DATA_DIR", folder.join("hub"));
-    let process = Process::start(&mut command, folder)?;
+    let process = servers::start(&mut command, folder)?;
     let hub = await_ready(&folder.join("hub/kubeconfig")).await?;
     let syncs = Syncs::sources(&hub).await;
 

@@ -1,14 +1,14 @@
 //! A directory with the processes that work in it, which are stopped when it is dropped.
 
-use std::fs::File;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Mutex;
 
 use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
 
-use crate::{Api, lock, output, retry, say};
+use crate::{Api, ControlPlane, Process, add_nodes, free_ports, lock, retry};
 
 /// Parts of a real control plane, and the flags that let it keep up with many histories.
 pub const CONTROL_PLANE: [(&str, &str); 3] = [
@@ -38,32 +38,21 @@ pub struct Options {
     /// Helm's major version
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(3..=4))]
     pub helm: u8,
-    /// The first of 40 ports on loopback
-    #[arg(long, default_value_t = 25000, value_parser = clap::value_parser!(u16).range(1024..65000))]
-    pub port: u16,
     /// Keep the directory with the hub's data and the logs
     #[arg(long)]
     pub keep: bool,
 }
 
-struct Process {
-    name: String,
-    command: Command,
-    child: Child,
-}
-
 pub struct Rig {
     /// With absolute paths.
     pub options: Options,
-    processes: Mutex<Vec<Process>>,
-    /// The names and first ports of the real control planes.
-    control_planes: Vec<(String, String)>,
+    /// The first of its [`free_ports`]: for the hub, or for the programs that run instead.
+    pub port: u16,
+    /// By name, with the commands that start them again.
+    processes: Mutex<BTreeMap<String, (Process, Command)>>,
+    control_planes: Vec<ControlPlane>,
+    /// Last, so that it outlives the processes.
     directory: TempDir,
-}
-
-/// The directory with the scripts that start a real control plane.
-pub fn kit_scripts() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("realkube")
 }
 
 impl Rig {
@@ -96,6 +85,7 @@ impl Rig {
         }
         Ok(Self {
             options,
+            port: free_ports(),
             processes: Mutex::default(),
             control_planes: Vec::new(),
             directory,
@@ -116,6 +106,7 @@ impl Rig {
         );
         command
             .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| name == "GOGC"))
             .env("PATH", path)
             .env("HOME", self.directory.path())
             .env("TOMBOLO_DATA_DIR", self.path("hub"));
@@ -145,18 +136,8 @@ impl Rig {
     }
 
     pub fn spawn(&self, name: &str, mut command: Command) -> anyhow::Result<()> {
-        let log = File::create(self.path(&format!("{name}.log")))?;
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn();
-        let child = child.with_context(|| format!("cannot start {:?}", command.get_program()))?;
-        lock(&self.processes).push(Process {
-            name: name.to_owned(),
-            command,
-            child,
-        });
+        let process = Process::spawn(&mut command, &self.path(&format!("{name}.log")))?;
+        lock(&self.processes).insert(name.to_owned(), (process, command));
         Ok(())
     }
 
@@ -179,25 +160,15 @@ impl Rig {
     /// Kills a process, or starts it again.
     pub fn set_running(&self, name: &str, is_running: bool) -> anyhow::Result<()> {
         let mut processes = lock(&self.processes);
-        let process = processes
-            .iter_mut()
-            .find(|it| it.name == name)
+        let (process, command) = processes
+            .get_mut(name)
             .with_context(|| format!("{name} has no process"))?;
         if is_running {
-            process.child = process.command.spawn()?;
+            *process = Process::spawn(command, &self.path(&format!("{name}.log")))?;
         } else {
-            process.child.kill().and_then(|()| process.child.wait())?;
+            process.kill();
         }
         Ok(())
-    }
-
-    fn control_plane(&self, verb: &str, name: &str, port: &str) -> Command {
-        let mut command = self.command(kit_scripts().join("control-plane.sh"));
-        command
-            .args([verb, name, port])
-            .arg(self.path("kube"))
-            .envs(CONTROL_PLANE);
-        command
     }
 
     /// Starts the control plane of `member-NUMBER`, and returns its kubeconfig. Without nodes, its pods stay pending.
@@ -206,42 +177,21 @@ impl Rig {
             std::fs::create_dir(self.path("kube"))?;
             std::os::unix::fs::symlink(&self.options.kit, self.path("kube/bin"))?;
         }
-        let (name, port) = (
-            format!("member-{number}"),
-            (self.options.port + 10 * number).to_string(),
-        );
-        let (mut up, kubeconfig) = (
-            self.control_plane("up", &name, &port),
-            self.path(&format!("{name}.kubeconfig")),
-        );
-        self.control_planes.push((name.clone(), port));
-        output(up.envs((!has_nodes).then_some(("PARTS", "api kcm"))), "")?;
-        std::fs::copy(
-            self.path(&format!("kube/cp/{name}/admin.kubeconfig")),
-            &kubeconfig,
-        )?;
+        let mut variables = CONTROL_PLANE.to_vec();
+        variables.extend((!has_nodes).then_some(("PARTS", "api kcm")));
+        variables.extend(self.options.keep.then_some(("PURGE", "")));
+        let plane = ControlPlane::start(&self.path("kube"), &format!("member-{number}"), &variables)?;
+        let kubeconfig = self.path(&format!("{}.kubeconfig", plane.name));
+        std::fs::copy(plane.kubeconfig(), &kubeconfig)?;
+        self.control_planes.push(plane);
         if has_nodes {
-            output(
-                self.command(kit_scripts().join("fake-nodes.sh"))
-                    .arg("3")
-                    .arg(&kubeconfig)
-                    .arg("kubectl"),
-                "",
+            add_nodes(
+                &self.path("bin/kubectl"),
+                &self.path(".kube/cache"),
+                &kubeconfig,
+                3,
             )?;
         }
         Ok(kubeconfig)
-    }
-}
-
-impl Drop for Rig {
-    fn drop(&mut self) {
-        for Process { child, .. } in lock(&self.processes).iter_mut().rev() {
-            let _ended_already = child.kill().and_then(|()| child.wait());
-        }
-        for (name, port) in &self.control_planes {
-            if let Err(error) = output(&mut self.control_plane("down", name, port), "") {
-                say(&format!("cannot stop {name}: {error:#}"));
-            }
-        }
     }
 }
