@@ -157,17 +157,13 @@ async fn handle(
     };
     let (nodes, pods) = (nodes.list(), pods.list());
     let started = Instant::now();
-    let mut estimate = requirements.estimate(
+    let estimate = requirements.estimate(
         nodes.iter().map(Arc::as_ref),
         pods.iter().map(Arc::as_ref),
         &namespace,
         env.now(),
     );
     metrics.observe_algorithm(started.elapsed());
-    if listed.is_forbidden {
-        let note = "quotas are not counted, because the agent may not list ResourceQuotas and LimitRanges: run `tombolo join` again";
-        estimate.note = Some(note.to_owned());
-    }
     let mut response = text(StatusCode::OK, predict::response_body(&estimate).to_string());
     response.headers_mut().insert(
         header::CONTENT_TYPE,
@@ -182,8 +178,6 @@ struct Listed {
     own_pods: Vec<Value>,
     quotas: Vec<Value>,
     limit_ranges: Vec<Value>,
-    /// Whether the quotas are unknown, because the agent has the RBAC permissions of an earlier release.
-    is_forbidden: bool,
 }
 
 impl Listed {
@@ -207,18 +201,9 @@ impl Listed {
             pods.extend(selected.map(|it| (machinery::meta::name(&it).to_owned(), it)));
         }
         listed.own_pods = pods.into_values().collect();
-        let quotas = async {
-            let quotas = list(RESOURCE_QUOTAS, String::new()).await?;
-            let ranges = if quotas.is_empty() {
-                Vec::new()
-            } else {
-                list(LIMIT_RANGES, String::new()).await?
-            };
-            Ok::<_, k8s_client::Error>((quotas, ranges))
-        };
-        match quotas.await {
-            Err(error) if error.is_forbidden() => listed.is_forbidden = true,
-            result => (listed.quotas, listed.limit_ranges) = result?,
+        listed.quotas = list(RESOURCE_QUOTAS, String::new()).await?;
+        if !listed.quotas.is_empty() {
+            listed.limit_ranges = list(LIMIT_RANGES, String::new()).await?;
         }
         Ok(listed)
     }

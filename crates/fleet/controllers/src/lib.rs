@@ -16,6 +16,7 @@
 //! functions and execute the plans. [`Controller::registration`] has their watches and RBAC. The entry point is [`run`].
 
 mod config;
+mod conversion;
 pub mod delivery;
 pub mod discovery;
 mod extension;
@@ -32,11 +33,12 @@ pub mod services;
 mod shared;
 mod teams;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use clock::Env;
 use fleet_api::names;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, maybe_done};
 use k8s_client::Client;
 use k8s_client::controller::{Context, Manager};
 use runtime::CancellationToken;
@@ -106,6 +108,13 @@ fn run_with_election(
 }
 
 async fn run_term(config: &Config, clients: &Clients, context: Context) {
+    let mut conversion = pin!(maybe_done(conversion::run(config, &context)));
+    if tokio::time::timeout(conversion::TIMEOUT, &mut conversion)
+        .await
+        .is_err()
+    {
+        tracing::warn!("the stored objects are not converted yet, starting the controllers meanwhile");
+    }
     let shared = Arc::new(Shared::start(&context, config));
     tokio::select! {
         biased;
@@ -114,7 +123,7 @@ async fn run_term(config: &Config, clients: &Clients, context: Context) {
     }
     // Unlike `join_all`, this rotates which is polled first, so a busy controller does not starve the others.
     let [a, b, c, d, e, f] = Controller::ALL.map(|it| run_controller(it, config, clients, &shared));
-    tokio::join!(a, b, c, d, e, f);
+    tokio::join!(conversion, a, b, c, d, e, f);
 }
 
 async fn run_controller(controller: Controller, config: &Config, clients: &Clients, shared: &Arc<Shared>) {

@@ -124,14 +124,9 @@ async fn remove_derived(shared: &Shared) -> Result<(), Error> {
     ));
     let mut plan = Plan::default();
     for resource in [&kubernetes::ENDPOINT_SLICES, &kubernetes::SERVICES] {
-        match shared.client.list_all(resource, None, &derived).await {
-            Ok(listed) => plan
-                .actions
-                .extend(listed.items.iter().map(|it| Action::delete(resource, it))),
-            // The hub was set up before this feature existed, so there are none.
-            Err(error) if error.is_forbidden() => {}
-            Err(error) => return Err(error),
-        }
+        let listed = shared.client.list_all(resource, None, &derived).await?;
+        plan.actions
+            .extend(listed.items.iter().map(|it| Action::delete(resource, it)));
     }
     shared.execute(plan).await
 }

@@ -1,12 +1,11 @@
 //! What all controllers of a process share: the runtime's context, and the informers that start with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use clock::Env;
 use fleet_api::install::Controller;
-use fleet_api::{kubernetes, labels, mcs, payloads, rollouts, teams};
-use k8s_client::controller::{Context, Plan, is_stale, synced_if_served};
+use fleet_api::{kubernetes, labels, mcs, payloads, teams};
+use k8s_client::controller::{Context, Plan, is_stale};
 use k8s_client::{Cache, CacheOptions, Client, Error, Outcome};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
@@ -14,15 +13,13 @@ use serde_json::Value;
 
 use crate::config::Config;
 
-/// The kinds that only multi-cluster Services need. A hub set up by an earlier version may lack them.
+/// The kinds that only multi-cluster Services need. Only their controller waits for them, because Kubernetes before 1.21
+/// does not serve them all.
 const SERVICE_RESOURCES: [ApiResource; 3] = [
     mcs::SERVICE_IMPORTS,
     kubernetes::SERVICES,
     kubernetes::ENDPOINT_SLICES,
 ];
-
-/// How long to wait for the Payload cache. A hub set up by an earlier version may not serve the kind.
-const PAYLOADS_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A decoded Manifest with the status of a large fleet takes about 90 KB.
 const MANY_MANIFESTS: usize = 1_000;
@@ -70,38 +67,11 @@ impl Shared {
     /// Waits until the required caches have synced.
     pub(crate) async fn ready(&self) {
         for cache in self.caches.values() {
-            let resource = cache.resource();
-            if [
-                rollouts::ROLLOUTS,
-                teams::TEAMS,
-                fleet_api::overrides::OVERRIDES,
-                fleet_api::revisions::REVISIONS,
-            ]
-            .contains(resource)
-            {
-                if let Err(error) = synced_if_served(&self.client, cache).await {
-                    tracing::warn!(
-                        kind = %resource.kind,
-                        error = %Chain(&error),
-                        "cannot read a kind, assuming that it has no objects; apply the output of `tombolo \
-                         install` to the hub cluster"
-                    );
-                }
-            } else if !SERVICE_RESOURCES.contains(resource) && *resource != payloads::PAYLOADS {
+            if !SERVICE_RESOURCES.contains(cache.resource()) {
                 cache.ready().await;
             }
         }
         self.team_namespaces.ready().await;
-        let payloads = self.cache(&payloads::PAYLOADS).ready();
-        if tokio::time::timeout(PAYLOADS_SYNC_TIMEOUT, payloads)
-            .await
-            .is_err()
-        {
-            tracing::warn!(
-                "cannot read Payloads, so all objects are delivered inline; apply the output of `tombolo \
-                 install` again"
-            );
-        }
     }
 
     /// Returns the cache of a kind whose informer was started.

@@ -50,7 +50,6 @@ pub fn fuzz_plans(bytes: &[u8]) {
     };
     drop([
         subscription::plan(&subscription::View {
-            records_revisions: true,
             is_outside_team: None,
             subscription: &sub,
             namespace: &|name| (*name == namespace).then(|| Arc::clone(&a_base)),

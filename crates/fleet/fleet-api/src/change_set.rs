@@ -1,6 +1,6 @@
 //! Change sets: groups of objects that take effect together, marked by the annotation [`CHANGE_SET`].
 //!
-//! A [`Hold`] and a [`Guard`] are stored as change sets that never complete, which controllers of every release obey.
+//! A [`Hold`] is stored as a change set that never completes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,7 +18,6 @@ pub const MAX_SIZE: usize = 1_000;
 pub const UNFINISHED: &str = "an apply, delete or rollback has not finished, so the clusters keep what they have; if it was \
                               interrupted, run it again";
 const HOLD_PREFIX: &str = "hold.tombolo.";
-const GUARD_PREFIX: &str = "copies-need-newer-controllers.tombolo.";
 
 /// The error for text that is not a valid change set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +56,6 @@ pub fn count(set: &str) -> Result<usize, InvalidChangeSet> {
 pub fn from_object(object: &Value) -> Option<&str> {
     let template = &object["template"];
     meta::annotation(if template.is_object() { template } else { object }, CHANGE_SET)
-        .filter(|it| !it.starts_with(GUARD_PREFIX))
 }
 
 /// Returns the completed change sets that affect a Subscription.
@@ -79,33 +77,6 @@ pub fn is_frozen(subscription: &Value) -> bool {
     let own = from_object(subscription).filter(|set| count(set).is_ok());
     let is_waiting = own.is_some_and(|set| completed(subscription).all(|it| it != set));
     is_waiting || incomplete(subscription).next().is_some()
-}
-
-/// Returns a change set that waits for a second object. None comes, because the name has one Subscription's UID.
-fn never_complete(prefix: &str, uid: &str) -> String {
-    format!("{prefix}{uid}/2")
-}
-
-/// Freezes a Subscription only for controllers that do not know copies and attachments, and would deliver the wrong
-/// templates. [`from_object`] ignores it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Guard {
-    pub is_needed: bool,
-}
-
-impl Guard {
-    /// Returns the merge patch that adds or removes the guard, or `None` if it is up to date or the Subscription has
-    /// another change set.
-    pub fn patch(self, subscription: &Value) -> Option<Value> {
-        let desired = self
-            .is_needed
-            .then(|| never_complete(GUARD_PREFIX, meta::uid(subscription)));
-        let is_due = from_object(subscription).is_none()
-            && meta::annotation(subscription, CHANGE_SET) != desired.as_deref();
-        let version = meta::resource_version(subscription);
-        is_due
-            .then(|| json!({"metadata": {"resourceVersion": version, "annotations": {CHANGE_SET: desired}}}))
-    }
 }
 
 /// The commands that hold Subscriptions.
@@ -160,9 +131,9 @@ impl Hold {
         self.command.split('-').next() == Some(verb.as_str())
     }
 
-    /// Returns the value of [`CHANGE_SET`] for the Subscription with this UID.
+    /// Returns the value of [`CHANGE_SET`] for the Subscription with this UID. It waits for a second object, and none comes.
     pub fn change_set(&self, uid: &str) -> String {
-        never_complete(&format!("{HOLD_PREFIX}{}.", self.command), uid)
+        format!("{HOLD_PREFIX}{}.{uid}/2", self.command)
     }
 
     /// Returns the annotations that hold a Subscription, as a merge patch.
@@ -293,23 +264,5 @@ mod tests {
             from_object(&object),
             Some("hold.tombolo.apply-1.af63dc4c8601ec8c/2")
         );
-    }
-
-    #[test]
-    fn a_guard_keeps_its_released_form_and_replaces_no_change_set() {
-        let guard = Some("copies-need-newer-controllers.tombolo.u/2");
-        let with = |set: Option<&str>| json!({"metadata": {"resourceVersion": "1", "annotations": {CHANGE_SET: set}}});
-        for (set, is_needed, expected) in [
-            (None, true, Some(guard)),
-            (guard, true, None),
-            (guard, false, Some(None)),
-            (Some("r/2"), true, None),
-            (Some("r/2"), false, None),
-        ] {
-            let mut object = with(set);
-            object["metadata"]["uid"] = json!("u");
-            assert_eq!(Guard { is_needed }.patch(&object), expected.map(with), "{set:?}");
-        }
-        assert!(!is_frozen(&with(guard)));
     }
 }

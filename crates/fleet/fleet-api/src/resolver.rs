@@ -187,11 +187,6 @@ impl<'a> Resolver<'a> {
         has_controller_feature(self.0, FEATURE)
     }
 
-    /// Whether controllers that deliver every feed from the shared slot would deliver the wrong objects.
-    pub fn needs_support(self) -> bool {
-        self.owns_any() || !Feed::all_from_spec(self.0).iter().all(is_object)
-    }
-
     /// Returns a small Subscription that resolves every feed as this one does, but lists no feeds or applied objects.
     pub fn to_stub(self) -> Value {
         let mut stub = json!({"metadata": {

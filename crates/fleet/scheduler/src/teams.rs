@@ -2,13 +2,10 @@
 
 use fleet_api::kubernetes::NAMESPACES;
 use fleet_api::teams::{LABEL, TEAMS, Tenancy};
-use k8s_client::controller::synced_if_served;
 use k8s_client::{Cache, CacheOptions, Changes, Client};
-use runtime::Chain;
 
 pub(crate) struct Teams {
     pub(crate) tenancy: Tenancy,
-    client: Client,
     /// The Teams, and their Namespaces.
     caches: [Cache; 2],
     changes: [Changes; 2],
@@ -24,7 +21,6 @@ impl Teams {
         .map(|(resource, options)| Cache::start(client.clone(), resource, options));
         Self {
             tenancy: Tenancy::default(),
-            client: client.clone(),
             changes: caches.each_ref().map(Cache::subscribe),
             caches,
             is_outdated: true,
@@ -33,9 +29,7 @@ impl Teams {
 
     pub(crate) async fn ready(&mut self) {
         for cache in &self.caches {
-            if let Err(error) = synced_if_served(&self.client, cache).await {
-                tracing::warn!(error = %Chain(&error), "cannot read Teams; apply the output of `tombolo install` again");
-            }
+            cache.ready().await;
         }
     }
 

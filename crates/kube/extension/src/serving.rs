@@ -265,20 +265,15 @@ impl ServingCertManager {
             return Ok(());
         };
         for resource in &WEBHOOKS {
-            match self.client.get(resource, None, name).await {
-                Ok(configuration)
-                    if configuration["webhooks"][0]["clientConfig"]["caBundle"] != bundle.as_str() =>
-                {
-                    let patch =
-                        json!([{"op": "add", "path": "/webhooks/0/clientConfig/caBundle", "value": bundle}]);
-                    self.client
-                        .patch(resource, None, name, None, Patch::Json, &patch)
-                        .await?;
-                }
-                // Ignore `NotFound` and `Forbidden`. The manifests of an earlier release have neither the webhook nor the
-                // RBAC permission to read it.
-                Err(error) if !error.is_not_found() && !error.is_forbidden() => return Err(error.into()),
-                Ok(_) | Err(_) => {}
+            let Some(configuration) = self.client.get_opt(resource, None, name).await? else {
+                continue;
+            };
+            if configuration["webhooks"][0]["clientConfig"]["caBundle"] != bundle.as_str() {
+                let patch =
+                    json!([{"op": "add", "path": "/webhooks/0/clientConfig/caBundle", "value": bundle}]);
+                self.client
+                    .patch(resource, None, name, None, Patch::Json, &patch)
+                    .await?;
             }
         }
         Ok(())

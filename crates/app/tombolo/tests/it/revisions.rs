@@ -320,14 +320,6 @@ fn a_teams_member_undoes_its_own_copy_and_its_viewer_reads_only_the_history() {
     );
     await_value_in(&up, "shop", "app", ["prod", "one"]);
 
-    // Controllers that know no copies hold this application, and do not give it production's template.
-    eventually(
-        &up,
-        "get subscription staging -n shop -o yaml",
-        0,
-        &["change-set: copies-need-newer-controllers"],
-    );
-
     let mut policy = settings("app", "platform");
     policy["metadata"]["namespace"] = json!("shop");
     write(&up, "app.yaml", &[policy]);

@@ -611,7 +611,6 @@ fn bases_after(after: &Value, live: &LiveState, hub_objects: &HubObjects) -> Vec
         })
         .collect();
     let plan = subscription::plan(&subscription::View {
-        records_revisions: false,
         is_outside_team: None,
         subscription: after,
         namespace: &|name| namespaces.get(name).cloned(),

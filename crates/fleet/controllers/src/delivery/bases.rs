@@ -16,7 +16,7 @@ use distribution::render::object::RenderCache;
 use distribution::render::pack::Packing;
 use distribution::{EventKind, Feed, Next};
 use fleet_api::entry::Digest;
-use fleet_api::{apps, labels, payloads, reasons};
+use fleet_api::{apps, labels, reasons};
 use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
@@ -62,11 +62,6 @@ impl Delivery {
             }
             let stored = self.stored_descriptions_of(base);
             self.enqueue_pre_pull(base, &stored);
-            if !self.shared.cache(&payloads::PAYLOADS).has_synced()
-                && stored.iter().any(|it| fleet_api::index::reference(it).is_some())
-            {
-                return Outcome::Retry;
-            }
             let expansions = stored.iter().filter_map(|it| self.plan_expansion(it));
             let plans = expansions.chain(subscription.map(|it| base::plan_sync(&it, &stored)));
             let plans = plans.chain([receivers::plan(&waiting.progress, &stored)]);
@@ -203,7 +198,6 @@ impl Delivery {
         self.renderings.fetch_add(1, Ordering::Relaxed);
         let is_stored = |name: &str, digest: &Digest| self.claim_payload(name, digest);
         let is_read = |feed: &Feed| self.reads_content(subscription.unwrap_or_default(), feed);
-        let has_payloads = self.shared.cache(&payloads::PAYLOADS).has_synced();
         let used = Cell::new(RevisionUse::None);
         let revision = || {
             let found = subscription.map(|it| self.revision_of(view.base, it, view.content.version()));
@@ -215,7 +209,7 @@ impl Delivery {
             found.flatten().unwrap_or_default()
         };
         let packing = &Packing {
-            stored: has_payloads.then_some(&is_stored),
+            stored: Some(&is_stored),
             is_read: Some(&is_read),
             revision: Some(&revision),
             ..*view.packing

@@ -90,8 +90,6 @@ pub(crate) enum Job {
     ClusterPause(ObjectKey),
     /// The expiry of a Subscription's pauses.
     SubscriptionPauses(ObjectKey),
-    /// Once, at the start: the Subscriptions whose history an earlier release has stored.
-    EarlierApplications,
 }
 
 impl Job {
@@ -112,9 +110,7 @@ impl Job {
                 .unwrap_or_default()
                 .to_owned(),
             Self::Manifest(_) | Self::Chart(_) | Self::TemplateStatus(_) => "/templates".to_owned(),
-            Self::Payloads | Self::Policy(_) | Self::ClusterPause(_) | Self::EarlierApplications => {
-                String::new()
-            }
+            Self::Payloads | Self::Policy(_) | Self::ClusterPause(_) => String::new(),
         }
     }
 }

@@ -48,7 +48,6 @@ impl Delivery {
         );
         let wave = base.and_then(|it| BaseState::of(&it).progress().wave);
         sync_windows::patch(description, &rollouts, &cluster, wave)
-            .filter(|_| self.shared.cache(&fleet_api::rollouts::ROLLOUTS).has_synced())
     }
 
     pub(super) fn on_cluster_pause(&self, change: &Change) {

@@ -127,9 +127,6 @@ impl Delivery {
 
     /// Renders the Bases whose payloads are missing or were edited, and deletes the unused Payloads.
     pub(super) async fn sweep_payloads(&self) -> Outcome {
-        if !self.payload_cache().has_synced() {
-            return Outcome::Done;
-        }
         let mut writes = self.payloads.writes.lock().await;
         self.complete_rows();
         let referenced = self.indexes().referenced_payloads();

@@ -51,7 +51,6 @@ impl Delivery {
             Job::Values(key) => self.sync_values(key).await,
             Job::ClusterPause(key) => self.expire_pauses(&clusters::MANAGED_CLUSTERS, &key).await,
             Job::SubscriptionPauses(key) => self.expire_pauses(&apps::SUBSCRIPTIONS, &key).await,
-            Job::EarlierApplications => self.mark_applications().await,
         }
     }
 
@@ -103,7 +102,6 @@ impl Delivery {
             is_outside_team: owner.team().is_some().then_some(&is_outside),
             subscription: object,
             change_sets: &change_sets,
-            records_revisions: self.records_revisions(),
             namespace: &|name| namespaces.get(None, name).filter(|_| !self.is_removing(name)),
             bases: &bases,
             template: &lookup(&templates),
@@ -119,7 +117,6 @@ impl Delivery {
         });
         if !meta::is_deleting(object) {
             plan.actions.extend(deferred::report(object, &bases));
-            plan.actions.extend(subscription::guard_copies(object));
             plan.actions
                 .extend(retention::plan_default(object, self.retain_data.as_deref()));
         } else if bases.is_empty() && Resolver::new(object).owns_any() {

@@ -12,15 +12,14 @@ use distribution::revision::version::Version;
 use distribution::revision::{self, Content, Entry, Snapshot, record, standalone};
 use distribution::rollout;
 use distribution::{Feed, Plan};
-use fleet_api::annotations::APPLIED_OBJECTS;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::kubernetes::SECRETS;
+use fleet_api::labels;
 use fleet_api::resolver::Resolver;
 use fleet_api::revisions::{INPUTS, Name, REVISIONS, Request, writer};
-use fleet_api::{labels, reasons};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_client::controller::Action;
-use k8s_client::{Cache, Error, ListOptions, ObjectKey, Outcome};
+use k8s_client::{Cache, Error, ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -121,10 +120,6 @@ impl Inputs {
 }
 
 impl Delivery {
-    pub(super) fn records_revisions(&self) -> bool {
-        self.shared.cache(&REVISIONS).has_synced()
-    }
-
     fn with_progress<T>(&self, subscription: &Value, read: impl FnOnce(&mut Progress) -> T) -> T {
         let (mut all, uid) = (self.histories.locked(), meta::uid(subscription));
         let progress = all.entry(ObjectKey::from_object(subscription)).or_default();
@@ -207,7 +202,7 @@ impl Delivery {
                 self.shared.cache(resource),
                 request.resource_versions.get(&*resource.plural),
             );
-            cache.has_synced() && wanted.is_some_and(|it| !cache.has_observed(*it))
+            wanted.is_some_and(|it| !cache.has_observed(*it))
         };
         let has_deleted = |resource: &ApiResource| {
             let is_deleted = |it: &Arc<Value>| {
@@ -273,8 +268,7 @@ impl Delivery {
     pub(super) async fn record_revision(&self, subscription: &Value) -> Result<(), Error> {
         let request = Request::of(subscription);
         let is_empty = Subscription::view(subscription).spec().feeds().is_empty() && request.is_none();
-        let inputs = (self.records_revisions() && !meta::is_deleting(subscription) && !is_empty)
-            .then(|| self.inputs(subscription));
+        let inputs = (!meta::is_deleting(subscription) && !is_empty).then(|| self.inputs(subscription));
         let Some(inputs) = inputs.flatten() else {
             return self.decline_request(subscription).await;
         };
@@ -305,7 +299,6 @@ impl Delivery {
             return Ok(());
         }
         let current = inputs.snapshot(subscription);
-        let mut standalone = Vec::new();
         if !record::is_recorded(subscription, &history, &current) {
             let options = ListOptions::labels(standalone::selector(subscription));
             let listed = self
@@ -313,14 +306,14 @@ impl Delivery {
                 .client
                 .list_all(&SECRETS, Some(&key.namespace), &options)
                 .await?;
-            standalone.extend(listed.items.into_iter().map(Arc::new));
+            let standalone = Vec::from_iter(listed.items.into_iter().map(Arc::new));
             history = revision::history(&stored.records, &standalone);
         }
         let rollout_versions = inputs
             .rollout
             .as_ref()
             .map(|it| rollout::versions_in_use(it, &self.bases_of(subscription)));
-        let mut recording = record::plan(&record::View {
+        let recording = record::plan(&record::View {
             subscription,
             history: &history,
             current: &current,
@@ -344,19 +337,6 @@ impl Delivery {
             reserved_namespace: &self.reserved_namespace,
             now: self.shared.env.now(),
         });
-        let newest = revision::history(
-            &Vec::from_iter(recording.records.iter().cloned().map(Arc::new)),
-            &[],
-        )
-        .pop();
-        let barrier = newest.and_then(|it| standalone::barrier(subscription, &standalone, it.spec.number));
-        recording.actions.splice(
-            ..0,
-            barrier.map(|object| Action::Create {
-                resource: SECRETS,
-                object,
-            }),
-        );
         self.write(subscription, recording).await?;
         self.with_progress(subscription, |it| {
             (it.recorded, it.edited) = (Some(fingerprint), None)
@@ -533,7 +513,7 @@ impl Delivery {
         let key = ObjectKey::from_object(subscription);
         let history = self.history_of(subscription);
         let is_recorded = || {
-            let inputs = self.inputs(subscription).filter(|_| self.records_revisions());
+            let inputs = self.inputs(subscription);
             inputs.is_none_or(|it| {
                 Some(it.fingerprint(subscription)) == self.with_progress(subscription, |it| it.recorded)
             })
@@ -551,42 +531,6 @@ impl Delivery {
             is_restored: entry.is_some_and(|it| it.spec.restored.is_some()),
             is_rolling_back: self.is_rolling_back(base, subscription),
         })
-    }
-
-    /// Marks the Subscriptions as applications of which only a history in Secrets tells that they are.
-    pub(super) async fn mark_applications(&self) -> Outcome {
-        let options = ListOptions {
-            omit: &["data"],
-            ..ListOptions::labels(standalone::OWNER)
-        };
-        let secrets = match self.shared.client.list_all(&SECRETS, None, &options).await {
-            Ok(listed) => listed.items,
-            Err(error) => {
-                return self
-                    .shared
-                    .report_failure(&Value::Null, reasons::FAILED_SYNCED, &error);
-            }
-        };
-        let owners = BTreeSet::from_iter(
-            secrets
-                .iter()
-                .filter_map(|it| Some((meta::namespace(it), meta::label(it, standalone::OWNER)?))),
-        );
-        let mut unmarked = self.shared.cache(&SUBSCRIPTIONS).list();
-        unmarked.retain(|it| {
-            !Resolver::new(it).is_application() && owners.contains(&(meta::namespace(it), meta::uid(it)))
-        });
-        for subscription in unmarked {
-            let version = meta::resource_version(&subscription);
-            let patch = serde_json::json!({"metadata": {"resourceVersion": version, "annotations": {APPLIED_OBJECTS: "[]"}}});
-            let plan = [Action::patch(&SUBSCRIPTIONS, &subscription, patch)]
-                .into_iter()
-                .collect();
-            if self.execute(&subscription, reasons::FAILED_SYNCED, plan).await == Outcome::Retry {
-                return Outcome::Retry;
-            }
-        }
-        Outcome::Done
     }
 }
 

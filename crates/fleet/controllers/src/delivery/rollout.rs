@@ -158,9 +158,6 @@ impl Delivery {
         if has_no_garbage && !self.indexes().rollouts.has(&index_key) {
             return Outcome::Done;
         }
-        if !self.shared.cache(&rollouts::ROLLOUTS).has_synced() {
-            return Outcome::Done;
-        }
         let rollouts = self.indexes().rollouts.find(&index_key);
         let secrets = Vec::from_iter(stored.secret_names().filter_map(|it| stored.secret(it)));
         let mut inputs = RolloutInputs {
@@ -412,8 +409,7 @@ impl Delivery {
         let key = ObjectKey::from_object(subscription);
         let index_key = subscription_key(&key.namespace, &key.name);
         let rollouts = self.indexes().rollouts.find(&index_key);
-        let has_synced = self.shared.cache(&rollouts::ROLLOUTS).has_synced();
-        match rollout::assignment(base, subscription, has_synced.then_some(&rollouts)) {
+        match rollout::assignment(base, subscription, &rollouts) {
             Assignment::Current => BaseSource::Current,
             Assignment::Wait(reason) => BaseSource::Held(reason),
             Assignment::Version(name) => match self.version(&name, subscription) {

@@ -300,15 +300,11 @@ async fn is_uninvited(shared: &Shared, request: &Value) -> Result<bool, Error> {
 }
 
 async fn config_map(shared: &Shared, name: &str) -> Result<Option<Value>, Error> {
-    let found = shared
+    let namespace = Some(names::SYSTEM_NAMESPACE);
+    shared
         .client
-        .get_opt(&kubernetes::CONFIG_MAPS, Some(names::SYSTEM_NAMESPACE), name)
-        .await;
-    match found {
-        // The hub was set up by an earlier version.
-        Err(error) if error.is_forbidden() => Ok(None),
-        other => other,
-    }
+        .get_opt(&kubernetes::CONFIG_MAPS, namespace, name)
+        .await
 }
 
 /// Returns the hub's CA bundle from a ConfigMap, base64-encoded as in a request's status.

@@ -72,8 +72,7 @@ struct Grants {
     roles: Cache,
     role_bindings: Cache,
     tokens: Cache,
-    /// The hub's CA ConfigMap. Its sync is not awaited, because a hub set up by an earlier version does not let the
-    /// controllers read it.
+    /// The hub's CA ConfigMap.
     ca: Cache,
     further_cas: Cache,
 }

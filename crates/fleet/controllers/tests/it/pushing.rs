@@ -2,15 +2,19 @@
 //! proxy.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use apiserver::ApiServer;
+use bytes::Bytes;
 use fleet_api::entry::{Digest, Entry, Reference};
 use fleet_api::{annotations, apps, clusters, finalizers, kubernetes, names, proxies, secret};
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
+use http_body_util::Full;
+use k8s_client::Client;
 use kube_http::{Body, Caller, GroupHandler, RequestInfo, UserInfo};
 use machinery::{ApiError, Reason, meta};
 use runtime::CancellationToken;
@@ -81,6 +85,8 @@ struct Fixture {
     tokens: Arc<Mutex<BTreeSet<String>>>,
     /// Whether the member accepts requests and never responds.
     hangs: Arc<AtomicBool>,
+    /// The resource that the controllers may not list.
+    forbidden: Arc<Mutex<Option<&'static str>>>,
     stop: CancellationToken,
     controllers: JoinHandle<()>,
 }
@@ -121,9 +127,10 @@ impl Fixture {
         let report = json!({"appPusher": app_pusher, "useSocket": true});
         hub.patch_status(&clusters::MANAGED_CLUSTERS, Some(NAMESPACE), "edge-7", &report)
             .await;
+        let forbidden = Arc::default();
         let running = controllers::run(
             controllers::Config::default(),
-            hub.client.clone(),
+            client_without(&hub, Arc::clone(&forbidden)),
             env,
             stop.child_token(),
         );
@@ -133,6 +140,7 @@ impl Fixture {
             member,
             tokens,
             hangs,
+            forbidden,
             stop,
         }
     }
@@ -201,6 +209,23 @@ impl Fixture {
         self.stop.cancel();
         self.controllers.await.unwrap();
     }
+}
+
+/// Returns a client that gets a 403 for the collection of the resource in `forbidden`.
+fn client_without(hub: &TestPlane, forbidden: Arc<Mutex<Option<&'static str>>>) -> Client {
+    let server = hub.server.clone();
+    Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
+        let is_forbidden = request.uri().path().rsplit('/').next() == *forbidden.lock().unwrap();
+        let response = server.handle(request.map(Body::new), Caller::User(UserInfo::loopback()));
+        async move {
+            Ok::<_, Infallible>(if is_forbidden {
+                let status = ApiError::new(Reason::Forbidden, "forbidden").to_value();
+                kube_http::respond::json(StatusCode::FORBIDDEN, &status)
+            } else {
+                response.await
+            })
+        }
+    }))
 }
 
 fn shop() -> Value {
@@ -525,6 +550,35 @@ async fn the_hub_opens_entries_sealed_to_its_key() {
             it["data"]["password"] == "aHVudGVyMg=="
         })
         .await;
+    fixture.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_deleted_while_a_part_of_the_demand_is_forbidden() {
+    let fixture = Fixture::start("Push", json!(true)).await;
+    fixture.publish("one").await;
+    for plural in ["subscriptions", "helmcharts", "rollouts", "bases"] {
+        fixture
+            .set_description(&[shop(), config_map("c", "1"), config_map("d", plural)])
+            .await;
+        fixture.await_value("d", plural).await;
+
+        *fixture.forbidden.lock().unwrap() = Some(plural);
+        fixture.set_description(&[shop(), config_map("c", "2")]).await;
+        fixture.await_value("c", "2").await;
+        // On paused time.
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        fixture
+            .member
+            .get(&kubernetes::CONFIG_MAPS, Some("shop"), "d")
+            .await;
+
+        *fixture.forbidden.lock().unwrap() = None;
+        fixture
+            .member
+            .await_deleted(&kubernetes::CONFIG_MAPS, Some("shop"), "d")
+            .await;
+    }
     fixture.stop().await;
 }
 

@@ -67,17 +67,9 @@ impl Reader {
             omit: apps::available_details(resource),
             ..ListOptions::default()
         };
-        match self.client.list_all(resource, namespace, &options).await {
-            Ok(listed) => Ok(listed.items),
-            // A hub that was installed by an earlier version has no Rollouts or Sources, or may not list them.
-            Err(error)
-                if [ROLLOUTS, SOURCES].contains(resource)
-                    && (error.is_not_found() || error.is_forbidden()) =>
-            {
-                Ok(Vec::new())
-            }
-            Err(error) => Err(format!("cannot list {}: {}", resource.plural, Chain(&error))),
-        }
+        let listed = self.client.list_all(resource, namespace, &options).await;
+        let listed = listed.map_err(|error| format!("cannot list {}: {}", resource.plural, Chain(&error)))?;
+        Ok(listed.items)
     }
 
     async fn tenancy(&self) -> Result<Tenancy, String> {
@@ -88,7 +80,6 @@ impl Reader {
         let namespaces = labelled
             .map_err(|error| format!("cannot list namespaces: {}", Chain(&error)))?
             .items;
-        // A hub that was installed by an earlier version does not serve Teams.
         if namespaces.is_empty() {
             return Ok(Tenancy::default());
         }

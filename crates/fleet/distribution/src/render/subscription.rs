@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::resolver::{self, Resolver};
-use fleet_api::{annotations, apps, change_set, finalizers, labels, reasons, retention, revisions, settle};
+use fleet_api::resolver;
+use fleet_api::{annotations, apps, finalizers, labels, reasons, retention, revisions, settle};
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
@@ -33,8 +33,6 @@ pub struct View<'a> {
     /// Returns whether a Base with this namespace and name exists.
     pub is_taken: &'a dyn Fn(&str, &str) -> bool,
     pub change_sets: &'a ChangeSetState,
-    /// Whether the hub has the CRD of revisions.
-    pub records_revisions: bool,
     /// Set for a Team's Subscription. Returns whether the cluster of a namespace is outside the Team.
     pub is_outside_team: Option<&'a dyn Fn(&str) -> bool>,
 }
@@ -48,11 +46,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let finalizer = add_finalizer(subscription, finalizers::APP);
     let is_new = finalizer.is_some();
-    let features = [
-        Some(resolver::FEATURE),
-        view.records_revisions.then_some(revisions::FEATURE),
-    ];
-    let features = Vec::from_iter(features.into_iter().flatten()).join(",");
+    let features = [resolver::FEATURE, revisions::FEATURE].join(",");
     if is_new
         || meta::label(subscription, meta::uid(subscription)).is_none()
         || meta::annotation(subscription, annotations::CONTROLLER_FEATURES) != Some(&features)
@@ -171,14 +165,6 @@ pub fn take_leading_writes(plan: &mut Plan) -> (Vec<Action>, Vec<Vec<Action>>) {
         sequences.last_mut().unwrap_or(&mut before).push(action);
     }
     (before, sequences)
-}
-
-/// Returns the patch that gives a Subscription its [guard](change_set::Guard) while it has copies or attachments, and no
-/// other change set.
-pub fn guard_copies(subscription: &Value) -> Option<Action> {
-    let is_needed = Resolver::new(subscription).needs_support();
-    let patch = change_set::Guard { is_needed }.patch(subscription)?;
-    Some(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch))
 }
 
 /// Deletes the Bases and, once they are gone, removes the Subscription's finalizer.

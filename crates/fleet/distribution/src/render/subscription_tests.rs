@@ -58,7 +58,6 @@ fn reconcile(world: &World) -> Plan {
         index.insert(template);
     }
     plan(&View {
-        records_revisions: false,
         is_outside_team: None,
         subscription,
         namespace: &|name| world.get(&NAMESPACES, "", name).cloned(),

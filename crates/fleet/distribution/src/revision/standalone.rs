@@ -25,8 +25,6 @@ const RESTORED: &str = "apps.tombolo.io/history-restored";
 const AUTHOR: &str = "apps.tombolo.io/history-author";
 /// The annotation with [`Content::resolved`]. That is known only after the apply, so the next command records it.
 const RESOLVED: &str = "apps.tombolo.io/history-resolved";
-/// The end of the name of a [`barrier`], which earlier commands print in their error.
-const BARRIER: &str = ".use-a-newer-tombolo";
 /// The maximum size of a revision before compression.
 const MAX_CONTENT_BYTES: u64 = 256 << 20;
 
@@ -50,7 +48,7 @@ pub(super) fn entry(secret: &Arc<Value>) -> Option<Entry> {
         commit: annotation(COMMIT),
         ..RevisionSpec::default()
     };
-    (is_revision(secret) && !meta::name(secret).ends_with(BARRIER)).then(|| Entry {
+    is_revision(secret).then(|| Entry {
         spec,
         object: Arc::clone(secret),
     })
@@ -99,24 +97,6 @@ pub fn secret(subscription: &Value, spec: &RevisionSpec, content: &Content) -> V
     secret
 }
 
-/// Returns an unreadable revision if the `secrets` lack the one before `number`. Earlier commands read only those, and
-/// their undo would skip it.
-pub fn barrier(subscription: &Value, secrets: &[Arc<Value>], number: u64) -> Option<Value> {
-    let numbered = secrets
-        .iter()
-        .filter_map(|it| Some((meta::label(it, NUMBER)?.parse::<u64>().ok()?, it)));
-    let (last, newest) = numbered.max_by_key(|it| it.0)?;
-    let spec = RevisionSpec {
-        number: last.checked_add(1).filter(|it| *it < number)?,
-        ..RevisionSpec::default()
-    };
-    let mut barrier = secret(subscription, &spec, &Content::default());
-    let name = format!("{}{BARRIER}", meta::name(&barrier));
-    meta::set_text(&mut barrier, "name", &name);
-    barrier["data"] = json!({});
-    (!meta::name(newest).ends_with(BARRIER)).then_some(barrier)
-}
-
 fn resolved(content: &Content) -> Option<String> {
     (!content.resolved.is_empty()).then(|| json!(content.resolved).to_string())
 }
@@ -130,25 +110,6 @@ pub fn resolution_patch(secret: &Value, content: &Content) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_earlier_undo_is_stopped_once_it_would_skip_a_revision() {
-        let first = RevisionSpec {
-            number: 1,
-            ..RevisionSpec::default()
-        };
-        let mut secrets = vec![Arc::new(secret(&Value::Null, &first, &Content::default()))];
-        assert_eq!(
-            [barrier(&Value::Null, &[], 9), barrier(&Value::Null, &secrets, 2)],
-            [None, None]
-        );
-        secrets.extend(barrier(&Value::Null, &secrets, 3).map(Arc::new));
-        assert_eq!(
-            (meta::label(&secrets[1], NUMBER), content(&secrets[1])),
-            (Some("2"), None)
-        );
-        assert!(entry(&secrets[1]).is_none() && barrier(&Value::Null, &secrets, 9).is_none());
-    }
 
     #[test]
     fn reads_the_first_stored_format() {

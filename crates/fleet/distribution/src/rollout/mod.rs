@@ -283,20 +283,17 @@ pub enum Assignment {
 /// On a Subscription: with `true`, it stops where it is when its Rollout is deleted, and does not go to all clusters.
 pub const NEEDS_ROLLOUT: &str = "apps.tombolo.io/needs-rollout";
 
-/// Returns the content to render a Base from. `rollouts` are those that target its Subscription, or `None` if they are
-/// unknown.
-pub fn assignment(base: &Value, subscription: &Value, rollouts: Option<&[Arc<Value>]>) -> Assignment {
-    let version = BaseState::of(base).version();
-    match (rollouts.map(active), version) {
-        (Some(Some(_)), Some(version)) => Assignment::Version(version.to_owned()),
-        (Some(Some(rollout)), None) => {
+/// Returns the content to render a Base from. `rollouts` are those that target its Subscription.
+pub fn assignment(base: &Value, subscription: &Value, rollouts: &[Arc<Value>]) -> Assignment {
+    match (active(rollouts), BaseState::of(base).version()) {
+        (Some(_), Some(version)) => Assignment::Version(version.to_owned()),
+        (Some(rollout), None) => {
             Assignment::Wait(format!("waiting for its wave of Rollout {}", meta::name(rollout)))
         }
-        (None, Some(_)) => Assignment::Wait("cannot determine whether a Rollout exists".to_owned()),
-        (Some(None) | None, _) if meta::annotation(subscription, NEEDS_ROLLOUT) == Some("true") => {
+        (None, _) if meta::annotation(subscription, NEEDS_ROLLOUT) == Some("true") => {
             Assignment::Wait("its Rollout was deleted; delete the Subscription too".to_owned())
         }
-        (Some(None), _) | (None, None) => Assignment::Current,
+        (None, _) => Assignment::Current,
     }
 }
 

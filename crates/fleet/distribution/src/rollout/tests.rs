@@ -256,7 +256,7 @@ impl Fleet {
             let rollouts = self.world.list(&rollouts::ROLLOUTS);
             let subscription = self.subscription();
             let version;
-            let content = match assignment(&base, &Value::Null, Some(&rollouts)) {
+            let content = match assignment(&base, &Value::Null, &rollouts) {
                 Assignment::Current => base::Content::Current,
                 Assignment::Wait(reason) => base::Content::Held(reason),
                 Assignment::Version(name) => match Version::load(&name, &subscription, &|it| self.secret(it))

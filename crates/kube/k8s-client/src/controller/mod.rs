@@ -78,7 +78,7 @@ pub use metrics::Metrics;
 pub(crate) use metrics::QueueMetrics;
 
 use crate::queue::{WorkFn, box_work};
-use crate::{Cache, Change, Changes, Client, Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
+use crate::{Cache, Change, Changes, Error, ObjectKey, Outcome, Queue, QueueOptions};
 
 /// How many cached objects are replayed at startup before the task yields. The same task renews the leader's Lease, so
 /// it must not be blocked for long.
@@ -368,33 +368,6 @@ fn to_stream<T: Send + Sync + 'static>(
 ) -> BoxStream<'static, Change<T>> {
     let next = |mut state: (Changes<T>, Cache<T>)| async move { Some((state.0.next().await, state)) };
     stream::unfold((changes, informer.clone()), next).boxed()
-}
-
-/// Waits until a cluster-wide informer has synced.
-///
-/// # Errors
-/// Fails if the kind is not served or listing it is forbidden, as happens when the installed manifests are from an
-/// earlier version. The informer keeps retrying.
-pub async fn synced_if_served<T: PartialEq + Send + Sync + 'static>(
-    client: &Client,
-    informer: &Cache<T>,
-) -> Result<(), Error> {
-    let probe = ListOptions {
-        limit: 1,
-        ..ListOptions::default()
-    };
-    loop {
-        match client.list(informer.resource(), None, &probe).await {
-            Err(error) if error.is_not_found() || error.is_forbidden() => return Err(error),
-            Ok(_) | Err(_) => {}
-        }
-        if tokio::time::timeout(Duration::from_secs(5), informer.ready())
-            .await
-            .is_ok()
-        {
-            return Ok(());
-        }
-    }
 }
 
 /// Adds keys and watches to a running controller.

@@ -105,7 +105,6 @@ impl Delivery {
             );
             groups.push((written, jobs));
         }
-        self.queue.add(Job::EarlierApplications);
         groups.sort_by_key(|it| it.0);
         self.queue.defer(groups.into_iter().rev().flat_map(|it| it.1));
     }

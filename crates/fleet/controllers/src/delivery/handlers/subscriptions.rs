@@ -139,9 +139,6 @@ impl Delivery {
             self.queue
                 .add_after(Job::Status(key.clone()), self.summary_delay(subscription));
         }
-        if distribution::render::subscription::guard_copies(subscription).is_some() {
-            self.queue.add(Job::Subscription(key.clone()));
-        }
     }
 
     /// Handles a change of which templates a Subscription reads.

@@ -2,6 +2,7 @@
 
 mod change_sets;
 mod conditions;
+mod conversion;
 mod deletion;
 mod harness;
 mod indexes;

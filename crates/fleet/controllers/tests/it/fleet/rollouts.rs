@@ -191,27 +191,6 @@ async fn delivers_a_version_whichever_watch_lags() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn works_on_a_hub_without_the_rollout_crd() {
-    let mut fleet = Fleet::start().await;
-    fleet.stop().await;
-    let crd_name = "rollouts.apps.tombolo.io";
-    fleet
-        .delete(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, crd_name)
-        .await;
-    fleet
-        .await_gone(&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, None, crd_name)
-        .await;
-    fleet.run();
-    let namespace = fleet.join("edge-7").await;
-    fleet.heartbeat(&namespace, "edge-7").await;
-    fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
-    set_text(&fleet, "one").await;
-    fleet.subscribe(&[&namespace]).await;
-    await_and_report(&fleet, &namespace, "one", "Success").await;
-    fleet.stop().await;
-}
-
 /// A dropped feed has no share any more, but a cluster that waits for its wave keeps the share it has.
 #[tokio::test(start_paused = true)]
 async fn a_feed_that_was_dropped_keeps_its_share_until_the_wave_comes() {

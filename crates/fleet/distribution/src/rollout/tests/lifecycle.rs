@@ -465,33 +465,24 @@ fn determines_a_bases_assignment() {
     let rollout = Arc::new(json!({"metadata": {"name": "ro"}}));
     let deleting = Arc::new(json!({"metadata": {"name": "ro", "deletionTimestamp": "x"}}));
     for (base, rollouts, expected) in [
-        (&bare, Some(vec![]), Assignment::Current),
-        (&assigned, Some(vec![]), Assignment::Current),
-        (&bare, None, Assignment::Current),
-        (
-            &assigned,
-            None,
-            Assignment::Wait("cannot determine whether a Rollout exists".into()),
-        ),
+        (&bare, vec![], Assignment::Current),
+        (&assigned, vec![], Assignment::Current),
         (
             &bare,
-            Some(vec![Arc::clone(&rollout)]),
+            vec![Arc::clone(&rollout)],
             Assignment::Wait("waiting for its wave of Rollout ro".into()),
         ),
         (
             &assigned,
-            Some(vec![Arc::clone(&rollout)]),
+            vec![Arc::clone(&rollout)],
             Assignment::Version("v".into()),
         ),
-        (&assigned, Some(vec![deleting]), Assignment::Current),
+        (&assigned, vec![deleting], Assignment::Current),
     ] {
         let guarded = json!({"metadata": {"annotations": {NEEDS_ROLLOUT: "true"}}});
-        assert_ne!(
-            assignment(base, &guarded, rollouts.as_deref()),
-            Assignment::Current
-        );
+        assert_ne!(assignment(base, &guarded, &rollouts), Assignment::Current);
         assert_eq!(
-            assignment(base, &Value::Null, rollouts.as_deref()),
+            assignment(base, &Value::Null, &rollouts),
             expected,
             "{base} {rollouts:?}"
         );
