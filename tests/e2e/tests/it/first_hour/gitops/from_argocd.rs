@@ -7,7 +7,7 @@ use super::{Terminal, expect};
 
 const PAGE: &str = "docs/migrate/argocd.md";
 const UNCHANGED: &str = "identities | diff before -";
-const FUNCTIONS: &str = r#"
+pub(super) const FUNCTIONS: &str = r#"
 identities() { each get deploy,sts,rs,pod,pvc,pv,cm -A --field-selector metadata.namespace!=argocd,metadata.namespace!=team -l '!transient,!job-name' -o jsonpath='{range .items[*]}{.kind} {.metadata.name} {.metadata.uid} {.spec.template}{"\n"}{end}'; }
 runs() { each -n shop get events --field-selector reason=SuccessfulCreate,involvedObject.kind=Job --sort-by .metadata.resourceVersion -o jsonpath='{.items[*].involvedObject.name};'; }
 data() { each -n $1 get configmap site -o jsonpath='{.data.v}{.data.first}{.data.second};'; }

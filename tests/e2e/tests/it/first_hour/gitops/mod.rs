@@ -15,6 +15,7 @@ mod roots;
 mod secrets;
 mod sources;
 mod steps;
+mod takeover;
 mod transports;
 mod waiting;
 
