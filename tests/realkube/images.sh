@@ -30,7 +30,7 @@ gcc -Os -static -s -o "$W/pause/pause" "$W/pause.c"
 pack pause "$W/pause" '["/pause"]' null
 mkdir -p "$W/bb"/{bin,sbin,usr/bin,usr/sbin,etc,tmp,proc,sys,dev,var/run,www}; chmod 1777 "$W/bb/tmp"
 cp "$(command -v busybox)" "$W/bb/bin/busybox"
-for a in $(busybox --list); do [ "$a" = busybox ] || ln -sf /bin/busybox "$W/bb/bin/$a"; done
+busybox --list | grep -vx busybox | (cd "$W/bb/bin" && python3 -c 'import os, sys; [os.symlink("/bin/busybox", it) for it in sys.stdin.read().split()]')
 echo 'root:x:0:0:root:/:/bin/sh' >"$W/bb/etc/passwd"; echo 'root:x:0:' >"$W/bb/etc/group"
 pack busybox "$W/bb" null '["sh"]'
 while [ $# -ge 3 ]; do IMAGE_USER=${RUN_AS:-} pack "$1" "$2" "$3" null; shift 3; done
