@@ -97,8 +97,9 @@ enum Properties {
 }
 
 fn read(flag: &str, path: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("{flag} {}", path.display()))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let context = || format!("{flag} {}", path.display());
+    let bytes = std::fs::read(path).with_context(context)?;
+    machinery::encoding::decode(&bytes).with_context(context)
 }
 
 impl IotArgs {

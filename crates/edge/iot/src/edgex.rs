@@ -129,8 +129,9 @@ impl EdgeX {
         let Some(path) = &self.token_file else {
             return Ok(());
         };
-        let read = std::fs::read_to_string(path).and_then(|text| {
-            let token = text.trim_start_matches('\u{feff}').trim();
+        let read = std::fs::read(path).and_then(|bytes| {
+            let text = machinery::encoding::decode(&bytes).map_err(std::io::Error::other)?;
+            let token = text.trim();
             let value = HeaderValue::try_from(format!("Bearer {token}"))
                 .ok()
                 .filter(|_| !token.is_empty());

@@ -50,9 +50,7 @@ fn read(host: &Host, path: &str) -> Result<String, Error> {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         read => read.map_err(Error::file("read", Path::new(&path)))?,
     };
-    Ok(String::from_utf8_lossy(&bytes)
-        .trim_start_matches('\u{feff}')
-        .replace("\r\n", "\n"))
+    Ok(machinery::encoding::decode_lossy(&bytes).replace("\r\n", "\n"))
 }
 
 /// Returns the lines of the file `name` and then of its drop-ins, with continued lines joined.

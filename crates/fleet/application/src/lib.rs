@@ -44,5 +44,5 @@ pub mod write;
 pub use distribution::mask;
 pub use error::{Error, ErrorKind, ObjectError};
 pub use observer::{Confirmed, Event, Observer, ObserverError, Unattended};
-pub use text::{decode_text, documents};
+pub use text::documents;
 pub use write::DryRunMode;

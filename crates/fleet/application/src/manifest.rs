@@ -51,7 +51,7 @@ pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>
             }
             for field in ["apiVersion", "kind"] {
                 if object[field].as_str().is_none_or(str::is_empty) {
-                    let start = codec::yaml::locate(&text::decode_text(bytes).map_err(failed)?, index, "");
+                    let start = codec::yaml::locate(&machinery::encoding::decode_lossy(bytes), index, "");
                     let line = start.map(|it| format!(" (line {})", it.0)).unwrap_or_default();
                     return Err(failed(format!("document {} has no {field}{line}", index + 1)));
                 }
@@ -72,7 +72,11 @@ fn validate_override(object: &Value, file: &[u8], document: usize) -> Result<(),
     if field == "spec" {
         return Ok(());
     }
-    let position = codec::yaml::locate(&text::decode_text(file)?, document, &format!(".{field}"));
+    let position = codec::yaml::locate(
+        &machinery::encoding::decode_lossy(file),
+        document,
+        &format!(".{field}"),
+    );
     let position = position.map_or_else(String::new, |(line, column)| {
         format!("line {line}, column {column}: ")
     });

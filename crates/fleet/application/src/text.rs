@@ -1,19 +1,21 @@
-//! Decodes manifest files as leniently as kubectl does.
+//! Parses manifest files as leniently as kubectl does.
 
 use codec::MemoryBudget;
 use codec::yaml::{self, Duplicates};
+use machinery::encoding::{self, DecodeError};
 use serde_json::Value;
-
-const BOM: char = '\u{feff}';
 
 /// Parses the documents of a file. `warn` is called for input that kubectl accepts silently although it changes a
 /// value.
 ///
 /// # Errors
-/// If the bytes are not YAML or JSON.
+/// If the bytes are not YAML or JSON. Only comments may have bytes that are invalid in the file's encoding.
 pub fn documents(bytes: &[u8], warn: &mut dyn FnMut(String)) -> Result<Vec<Value>, String> {
-    let (text, is_lossy) = decode(bytes)?;
-    let mut text = without_boms(&text);
+    let (mut text, invalid_bytes) = match encoding::decode(bytes) {
+        Ok(text) => (text, None),
+        Err(error @ DecodeError::InvalidBytes { .. }) => (encoding::decode_lossy(bytes), Some(error)),
+        Err(error @ DecodeError::Unsupported) => return Err(error.to_string()),
+    };
     let mut first_error = None;
     let documents = loop {
         let parsed = match first_error {
@@ -36,52 +38,10 @@ pub fn documents(bytes: &[u8], warn: &mut dyn FnMut(String)) -> Result<Vec<Value
         warn(format!("line {line}: {message}; the last value is used"));
     }
     let has_replacement = |document: &Value| document.to_string().contains(char::REPLACEMENT_CHARACTER);
-    if is_lossy && documents.iter().any(has_replacement) {
-        warn("bytes that are not valid UTF-8 were replaced with U+FFFD; save the file as UTF-8".to_owned());
+    match invalid_bytes {
+        Some(error) if documents.iter().any(has_replacement) => Err(error.to_string()),
+        Some(_) | None => Ok(documents),
     }
-    Ok(documents)
-}
-
-/// Decodes a file in UTF-8, or in UTF-16 with a byte order mark. Invalid bytes become U+FFFD.
-///
-/// # Errors
-/// Fails for any other encoding.
-pub fn decode_text(bytes: &[u8]) -> Result<String, String> {
-    Ok(without_boms(&decode(bytes)?.0))
-}
-
-/// Decodes UTF-16 if there is a byte order mark, otherwise UTF-8. Also returns whether invalid bytes were replaced.
-fn decode(bytes: &[u8]) -> Result<(String, bool), String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, ..] | [_, 0, ..] => {
-            return Err(
-                "the encoding is neither UTF-8 nor UTF-16 with a byte order mark; save it as UTF-8".into(),
-            );
-        }
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            return Ok((
-                String::from_utf8_lossy(bytes).into_owned(),
-                str::from_utf8(bytes).is_err(),
-            ));
-        }
-    };
-    let (units, []) = bytes[2..].as_chunks() else {
-        return Err("the file ends in the middle of a UTF-16 character".into());
-    };
-    let units: Vec<u16> = units.iter().copied().map(unit).collect();
-    Ok((
-        String::from_utf16_lossy(&units),
-        String::from_utf16(&units).is_err(),
-    ))
-}
-
-/// Removes the byte order marks of concatenated files. No value can start a line, so none is changed.
-fn without_boms(text: &str) -> String {
-    text.split_inclusive('\n')
-        .map(|line| line.trim_start_matches(BOM))
-        .collect()
 }
 
 /// Returns the offset of a `#` that the parser rejected because no space precedes it, as in `a: "b"#c`.
@@ -119,7 +79,7 @@ mod tests {
             "{\"a\": \"é😀\", \"b\": \"x\\ny\\n\"}\n\u{feff}{\"c\": [1]}\n",
         ] {
             for text in [text.to_owned(), text.replace('\n', "\r\n")] {
-                let marked = format!("{BOM}{text}");
+                let marked = format!("\u{feff}{text}");
                 for bytes in [
                     text.clone().into_bytes(),
                     marked.clone().into_bytes(),
@@ -136,7 +96,6 @@ mod tests {
     fn warns_only_where_a_value_is_affected() {
         for (bytes, value, warning) in [
             (&b"# \xfcber\na: b#c\n"[..], "b#c", ""),
-            (b"a: \xfcber\n", "\u{fffd}ber", "not valid UTF-8"),
             (b"a: x\na: \"y\"#z\n", "y", "line 2: key \"a\""),
         ] {
             let (read, warnings) = read(bytes);
@@ -152,7 +111,8 @@ mod tests {
     fn an_error_names_its_cause() {
         for (bytes, cause) in [
             (&b"a\0:\0 \0b\0"[..], "byte order mark"),
-            (b"\xff\xfea\0:", "middle of a UTF-16"),
+            (b"\xff\xfea\0:", "not valid UTF-16"),
+            (b"a: \xfcber\n", "line 1 is not valid UTF-8"),
             (b"a: 1\na: 2\nb: [\n", "line 3"),
         ] {
             let error = read(bytes).0.unwrap_err();

@@ -28,7 +28,7 @@ fn split(url: &str) -> (String, String) {
 
 /// Returns the login that a `config.json` has for a URL's host. Among several, the longest matching path wins.
 pub fn login_in_config(config: &str, url: &str) -> Option<Login> {
-    let config: Value = serde_json::from_str(config.trim_start_matches('\u{feff}')).ok()?;
+    let config: Value = serde_json::from_str(config).ok()?;
     let (host, path) = split(url);
     let (_, entry) = entries(&config["auths"])
         .map(|(key, entry)| (split(key), entry))
@@ -85,7 +85,7 @@ mod tests {
             ("oci://h.test.other.test", ""),
             ("https://other.test/https://h.test", ""),
         ] {
-            let login = login_in_config(&format!("\u{feff}{{\"auths\": {auths}}}\r\n"), url);
+            let login = login_in_config(&format!("{{\"auths\": {auths}}}\r\n"), url);
             assert_eq!(login.unwrap_or_default().0, expected, "{url}");
         }
     }

@@ -8,7 +8,7 @@ use fleet_api::apps::{HelmOptions, HelmRelease};
 use fleet_api::chart_archive;
 use fleet_api::entry::Digest;
 use fleet_api::{chart_version, helm_values, releases, secret};
-use machinery::{meta, names};
+use machinery::{encoding, meta, names};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -50,11 +50,8 @@ impl Credentials {
     fn from_secret(pull_secret: &Value, url: &str) -> Result<Self, SpecError> {
         // `kubectl create secret --from-file` keeps the file's last line break.
         let text = |key| {
-            Some(
-                secret::text(pull_secret, key)?
-                    .trim_end_matches(['\r', '\n'])
-                    .to_owned(),
-            )
+            let text = encoding::decode(&secret::bytes(pull_secret, key)?).ok()?;
+            Some(text.trim_end_matches(['\r', '\n']).to_owned())
         };
         let [username, password, ca] = PULL_SECRET_KEYS;
         let ca = secret::bytes(pull_secret, ca);
@@ -344,8 +341,11 @@ pub fn values(encoded: &Value) -> Result<Value, SpecError> {
             field: "spec.overrides",
             problem: "the values must be in base64".to_owned(),
         })?;
-    let parsed =
-        serde_json::from_slice(&bytes).or_else(|_| codec::yaml::parse_one(&String::from_utf8_lossy(&bytes)));
+    let text = encoding::decode(&bytes).map_err(|error| SpecError {
+        field: "spec.overrides",
+        problem: error.to_string(),
+    })?;
+    let parsed = serde_json::from_str(&text).or_else(|_| codec::yaml::parse_one(&text));
     match parsed {
         Ok(Value::Null) => Ok(json!({})),
         Ok(values) if values.is_object() => Ok(values),
@@ -541,5 +541,11 @@ mod tests {
         assert_eq!(add(&[("ca.crt", "pem")]), Some(None));
         assert_eq!(add(&[("username", "u"), ("ca.crt", "pem")]), None);
         assert_eq!(add(&[(".dockerconfigjson", "{}")]), None);
+        let repo = Source::from_object(&release(&json!({}))).unwrap().repo;
+        let config = json!({"auths": {repo: {"username": "u", "password": "p"}}});
+        assert_eq!(
+            add(&[(".dockerconfigjson", &format!("\u{feff}{config}\r\n"))]),
+            Some(Some(("u".into(), "p".into())))
+        );
     }
 }

@@ -209,7 +209,8 @@ impl Kubeconfig {
 
 /// Parses one file. Its paths are relative to `dir`, and an empty string is an unset field, as in Go.
 pub(crate) fn parse(bytes: &[u8], dir: &Path) -> Result<kube::config::Kubeconfig, BoxError> {
-    let mut config = kube::config::Kubeconfig::from_yaml(&decode_text(bytes)?).map_err(redact_parse_error)?;
+    let text = machinery::encoding::decode(bytes)?;
+    let mut config = kube::config::Kubeconfig::from_yaml(&text).map_err(redact_parse_error)?;
     config.current_context = config.current_context.filter(|name| !name.is_empty());
     let make_absolute = |path: &mut Option<String>| {
         if let Some(path) = path
@@ -283,21 +284,6 @@ fn unset_empty<const N: usize>(fields: [&mut Option<String>; N]) {
     for field in fields {
         field.take_if(|text| text.is_empty());
     }
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, as Windows editors save it.
-fn decode_text(bytes: &[u8]) -> Result<String, BoxError> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        [0xef, 0xbb, 0xbf, rest @ ..] => return Ok(str::from_utf8(rest)?.to_owned()),
-        _ => return Ok(str::from_utf8(bytes)?.to_owned()),
-    };
-    let (units, []) = bytes[2..].as_chunks() else {
-        return Err("the file is truncated UTF-16".into());
-    };
-    let units: Vec<u16> = units.iter().copied().map(unit).collect();
-    Ok(String::from_utf16(&units)?)
 }
 
 fn read_ca(cluster: &Cluster) -> Result<Option<Vec<u8>>, Error> {
@@ -438,29 +424,6 @@ mod tests {
         let malformed = write(dir.path(), "odd", "contexts: 7");
         let message = resolve(&[one, malformed.clone()], None).await.unwrap_err();
         assert!(message.starts_with(&malformed.display().to_string()), "{message}");
-    }
-
-    #[test]
-    fn decodes_byte_order_marks() {
-        let unit = |unit: u16| unit.to_be_bytes();
-        let utf16 = |order: fn([u8; 2]) -> [u8; 2]| -> Vec<u8> {
-            std::iter::once(0xfeff)
-                .chain("kind: Config".encode_utf16())
-                .flat_map(|code_unit| order(unit(code_unit)))
-                .collect()
-        };
-        let (big, little) = (utf16(|pair| pair), utf16(|[high, low]| [low, high]));
-        for bytes in [&b"kind: Config"[..], b"\xef\xbb\xbfkind: Config", &big, &little] {
-            assert_eq!(decode_text(bytes).unwrap(), "kind: Config");
-        }
-        for (bytes, message) in [
-            (&big[..big.len() - 1], "the file is truncated UTF-16"),
-            (b"\xff\xfe\x00", "the file is truncated UTF-16"),
-            (b"\xfe\xff\xd8\x00", "invalid utf-16: lone surrogate found"),
-            (b"\xff", "invalid utf-8 sequence of 1 bytes from index 0"),
-        ] {
-            assert_eq!(decode_text(bytes).unwrap_err().to_string(), message);
-        }
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ pub mod builtin;
 pub mod cel;
 pub mod conditions;
 pub mod duration;
+pub mod encoding;
 pub mod field;
 pub mod fuzz;
 pub mod json;

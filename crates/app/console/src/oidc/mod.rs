@@ -253,7 +253,7 @@ impl Provider {
         let unreadable =
             |problem: String| unavailable(format!("cannot read the client secret {path:?}: {problem}"));
         let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
-        let secret = application::decode_text(&bytes).map_err(unreadable)?;
+        let secret = machinery::encoding::decode(&bytes).map_err(|error| unreadable(error.to_string()))?;
         Ok(Some(secret.trim().to_owned())
             .filter(|it| !it.is_empty())
             .map(ClientSecret::new))

@@ -111,7 +111,7 @@ impl SearchArgs {
     pub(crate) fn config(&self) -> anyhow::Result<SearchConfig> {
         let read = |path: &PathBuf| {
             let storage = || {
-                let text = application::decode_text(&std::fs::read(path)?).map_err(anyhow::Error::msg)?;
+                let text = machinery::encoding::decode(&std::fs::read(path)?)?;
                 Ok::<_, anyhow::Error>(catalog::StorageConfig::parse(&text, &|name| {
                     std::env::var(name).ok()
                 })?)

@@ -98,7 +98,11 @@ pub(super) struct Token(pub(super) String);
 
 impl From<&str> for Token {
     fn from(text: &str) -> Self {
-        Self(text.trim_start_matches('\u{feff}').trim().to_owned())
+        Self(
+            machinery::encoding::decode_lossy(text.as_bytes())
+                .trim()
+                .to_owned(),
+        )
     }
 }
 

@@ -112,18 +112,15 @@ impl Source<'_> {
             None => secret::decode(&object["binaryData"][key]),
         };
         let bytes = bytes.ok_or_else(|| format!("has no key {key:?}"))?;
-        let text = str::from_utf8(&bytes).map_err(|_| format!("has a key {key:?} that is not UTF-8"))?;
-        let documents = yaml::parse_with(
-            text.trim_start_matches('\u{feff}'),
-            Duplicates::LastWins,
-            &Default::default(),
-        )
-        .map_err(|error| {
-            format!(
-                "has invalid YAML in key {key:?}, at line {}, column {}",
-                error.line, error.column
-            )
-        })?;
+        let text = machinery::encoding::decode(&bytes)
+            .map_err(|error| format!("has an invalid key {key:?}: {error}"))?;
+        let documents =
+            yaml::parse_with(&text, Duplicates::LastWins, &Default::default()).map_err(|error| {
+                format!(
+                    "has invalid YAML in key {key:?}, at line {}, column {}",
+                    error.line, error.column
+                )
+            })?;
         let mut values = json!({});
         for document in documents.into_iter().filter(|it| !it.is_null()) {
             if !document.is_object() {

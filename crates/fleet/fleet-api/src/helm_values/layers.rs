@@ -90,10 +90,7 @@ impl Layer {
         const QUOTES: [char; 2] = ['\'', '"'];
         const NO_MAP: &str = "it is not a YAML map";
         if self.target_path.is_none() {
-            let (mut values, documents) = (
-                json!({}),
-                yaml(content.trim_start_matches('\u{feff}')).ok_or(NO_MAP)?,
-            );
+            let (mut values, documents) = (json!({}), yaml(content).ok_or(NO_MAP)?);
             // Flux reads only the first document.
             for document in documents
                 .into_iter()

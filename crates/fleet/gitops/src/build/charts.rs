@@ -235,7 +235,8 @@ impl<'a> Charts<'a> {
             for name in found {
                 let file = repo.resolve(&base.join(&name))?;
                 let failed = |problem: String| problem.in_file(file.display());
-                let text = application::decode_text(&repo.read(&file)?).map_err(failed)?;
+                let text =
+                    machinery::encoding::decode(&repo.read(&file)?).map_err(|it| failed(it.to_string()))?;
                 values_files::parse(&text).map_err(failed)?;
                 contents.insert(name, text.to_string());
                 self.inputs.files.insert(file.clone());

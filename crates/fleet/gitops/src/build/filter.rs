@@ -31,8 +31,7 @@ fn compile<'a>(lines: impl IntoIterator<Item = &'a str>) -> Gitignore {
 
 /// Each line is compiled alone, because unlike in Git the last that matches a path or any of its parents decides.
 pub(super) fn patterns(bytes: &[u8]) -> Vec<Gitignore> {
-    application::decode_text(bytes)
-        .unwrap_or_default()
+    machinery::encoding::decode_lossy(bytes)
         .lines()
         .map(|it| compile([it]))
         .filter(|it| !it.is_empty())

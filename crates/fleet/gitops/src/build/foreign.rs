@@ -53,7 +53,7 @@ fn present<'a>(value: &Value, fields: &[&'a str]) -> Vec<&'a str> {
 
 impl Definitions {
     pub(crate) fn add_file(&mut self, file: &Path, bytes: &[u8]) {
-        let content = application::decode_text(bytes).unwrap_or_default();
+        let content = machinery::encoding::decode_lossy(bytes);
         self.has_flux = self.has_flux || content.contains(FLUX_DOMAIN);
         if !content.contains("kustomize.toolkit.fluxcd.io/v") && !content.contains("argoproj.io/v") {
             return;

@@ -63,10 +63,7 @@ pub(crate) fn patterns(repo: &Files, directory: &Path, name: &str) -> Result<Opt
     let file = &directory.join(name);
     let failed = |problem: String| problem.in_file(file.display());
     let mut patterns = GitignoreBuilder::new(directory);
-    for line in application::decode_text(&repo.read(file)?)
-        .map_err(failed)?
-        .lines()
-    {
+    for line in machinery::encoding::decode_lossy(&repo.read(file)?).lines() {
         patterns
             .add_line(None, line)
             .map_err(|error| failed(error.to_string()))?;

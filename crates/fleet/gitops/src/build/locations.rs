@@ -45,17 +45,13 @@ impl super::Build {
 
 /// Returns `FILE: line N` for a field of a document, such as `.resources[0]`.
 pub(crate) fn position(file: &Path, bytes: &[u8], document: usize, field: &str) -> String {
-    let found = codec::yaml::locate(
-        &application::decode_text(bytes).unwrap_or_default(),
-        document,
-        field,
-    );
+    let found = codec::yaml::locate(&machinery::encoding::decode_lossy(bytes), document, field);
     format!("{}: line {}", file.display(), found.map_or(1, |it| it.0))
 }
 
 /// Returns the first line of each document, in one pass.
 fn first_lines(bytes: &[u8]) -> Vec<usize> {
-    let (text, mut lines, mut before) = (application::decode_text(bytes).unwrap_or_default(), Vec::new(), 0);
+    let (text, mut lines, mut before) = (machinery::encoding::decode_lossy(bytes), Vec::new(), 0);
     for document in text.split("\n---") {
         lines.extend(codec::yaml::locate(document, 0, "").map(|it| before + it.0));
         before += document.split('\n').count();

@@ -258,8 +258,8 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Fi
         if size > MAX_BYTES {
             return Err(too_large(&input).into());
         }
-        let is_skipped = !repo.is_dir(&input)
-            && application::decode_text(&bytes).is_ok_and(|it| it.contains(ARGO_SKIP_FILE));
+        let is_skipped =
+            !repo.is_dir(&input) && machinery::encoding::decode_lossy(&bytes).contains(ARGO_SKIP_FILE);
         if is_skipped {
             directory
                 .skipped

@@ -72,7 +72,8 @@ struct Collected {
 }
 
 fn parse(files: &archive::Files, path: &str) -> Result<Value, Finding> {
-    let text = application::decode_text(files.get(path).map_or(&[], |it| it))?;
+    let text =
+        machinery::encoding::decode(files.get(path).map_or(&[], |it| it)).map_err(|it| it.to_string())?;
     codec::yaml::parse_one(&text).map_err(|error| error.to_string().into())
 }
 
@@ -210,7 +211,7 @@ impl Collected {
                 .map(|name| parse(&self.files, &format!("{prefix}{name}")).in_file(file(name)));
         let (metadata, requirements, locks) = (metadata?, requirements?, [lock?, old_lock?]);
         let values = self.files.get(&format!("{prefix}{DEFAULT_VALUES}"));
-        let values = application::decode_text(values.map_or(&[], |it| it)).in_file(file(DEFAULT_VALUES))?;
+        let values = machinery::encoding::decode_lossy(values.map_or(&[], |it| it));
         application::manifest::marks::refuse_ciphertext(&json!({"values": values}))
             .in_file(file(DEFAULT_VALUES))?;
         let listed = items(&metadata["dependencies"]).chain(items(&requirements["dependencies"]));

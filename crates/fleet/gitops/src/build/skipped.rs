@@ -11,7 +11,7 @@ const MAX_HEAD_LINES: usize = 40;
 /// Returns the objects of a file. Of a broken one, it returns the part that names it.
 pub(super) fn objects(bytes: &[u8]) -> Vec<Value> {
     parse("", bytes).unwrap_or_else(|_| {
-        let text = application::decode_text(bytes).unwrap_or_default();
+        let text = machinery::encoding::decode_lossy(bytes);
         let lines = Vec::from_iter(text.lines());
         lines
             .split(|it| it.starts_with("---"))

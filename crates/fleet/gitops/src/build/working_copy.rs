@@ -174,7 +174,7 @@ async fn checkout_keys(hub: &Hub, source: &Value, age_file: Option<PathBuf>) -> 
         hub.warn(&format!("{problem}; decrypting with SOPS_AGE_KEY_FILE instead"));
         let mut keys = Keys::default();
         let read = std::fs::read(&file).map_err(|error| error.to_string());
-        read.and_then(|it| keys.add(".agekey", &application::decode_text(&it)?))
+        read.and_then(|it| keys.add(".agekey", &machinery::encoding::decode_lossy(&it)))
             .map_err(|problem| format!("{}: {problem}", file.display()))?;
         Ok(Some(keys))
     })

@@ -39,7 +39,8 @@ pub(crate) fn texts(secret: &Value) -> Result<Vec<(&str, String)>, String> {
     machinery::json::entries(&secret["data"])
         .map(|(key, value)| {
             let bytes = fleet_api::secret::decode(value).unwrap_or_default();
-            let text = application::decode_text(&bytes).map_err(|problem| format!("key {key}: {problem}"))?;
+            let text =
+                machinery::encoding::decode(&bytes).map_err(|problem| format!("key {key}: {problem}"))?;
             Ok((&**key, text.to_string()))
         })
         .collect()
@@ -69,7 +70,7 @@ impl Credentials {
                 continue;
             };
             let text =
-                application::decode_text(&bytes).map_err(|problem| format!("key {name}: {problem}"))?;
+                machinery::encoding::decode(&bytes).map_err(|problem| format!("key {name}: {problem}"))?;
             let text = text.replace("\r\n", "\n").trim_end_matches('\n').to_owned();
             if matches!(key, "username" | "password" | "bearerToken") && text.contains(char::is_control) {
                 return Err(format!("key {key} must be one line"));

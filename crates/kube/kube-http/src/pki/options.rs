@@ -108,8 +108,8 @@ impl Pair {
 
     fn read(&self) -> Result<Loaded, String> {
         let text = |path: &Path| {
-            String::from_utf8(std::fs::read(path).map_err(|it| format!("{path:?}: {it}"))?)
-                .map_err(|_| format!("{path:?} is not PEM in UTF-8; convert it from DER, PKCS #12 or UTF-16"))
+            machinery::encoding::decode(&std::fs::read(path).map_err(|it| format!("{path:?}: {it}"))?)
+                .map_err(|_| format!("{path:?} is not PEM in UTF-8; convert it from DER or PKCS #12"))
         };
         let identity = Identity {
             certificate_pem: text(&self.files[0])?,

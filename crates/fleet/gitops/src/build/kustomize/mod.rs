@@ -105,8 +105,9 @@ impl Stage {
                 .fold(0, usize::saturating_add)
         };
         let files = self.manifests.union(&self.parsed).map(|path| {
-            let text = application::decode_text(self.plaintext.get(path).unwrap_or(&self.files[path]));
-            (count(&text.unwrap_or_default()), self.name(path))
+            let text =
+                machinery::encoding::decode_lossy(self.plaintext.get(path).unwrap_or(&self.files[path]));
+            (count(&text), self.name(path))
         });
         let inline = self
             .patches

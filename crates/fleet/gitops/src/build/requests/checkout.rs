@@ -34,7 +34,9 @@ pub(super) fn texts(repo: &Files, directory: &Path, names: &[String]) -> Result<
             texts.push(repo.is_dir(&file).then(String::new));
             continue;
         }
-        let text = application::decode_text(&repo.read(&file)?).in_file(file.display())?;
+        let text = machinery::encoding::decode(&repo.read(&file)?)
+            .map_err(|it| it.to_string())
+            .in_file(file.display())?;
         size += text.len();
         if size > MAX_BYTES {
             return Err(too_large(&file));

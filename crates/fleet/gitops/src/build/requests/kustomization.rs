@@ -37,7 +37,7 @@ fn resources(repo: &Files, directory: &Path) -> Result<BTreeSet<PathBuf>, Findin
 /// Returns whether kustomize may read a file differently than kubectl. It takes `yes` for text, completes dates, makes
 /// annotations text, and acts on some.
 fn needs_kustomize(bytes: &[u8], objects: &[Value]) -> bool {
-    let content = application::decode_text(bytes).unwrap_or_default();
+    let content = machinery::encoding::decode_lossy(bytes);
     let lines = content
         .lines()
         .filter_map(|it| it.split(" #").next())

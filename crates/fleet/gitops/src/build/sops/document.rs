@@ -49,8 +49,7 @@ pub(super) struct Document {
 impl Document {
     /// Returns `None` unless `sops` has written the file. `output` is the format of the plaintext.
     pub(super) fn parse(bytes: &[u8], output: Format) -> Option<Self> {
-        let text = application::decode_text(bytes)
-            .ok()
+        let text = Some(machinery::encoding::decode_lossy(bytes))
             .filter(|it| it.contains("ENC["))?
             .replace("\r\n", "\n");
         let has_mac = |it: &Self| it.metadata["mac"].is_string();
