@@ -133,22 +133,34 @@ impl Repository<'_> {
         {
             return Err(format!("{version:?} is no tag, digest or semver range"));
         }
-        // Parsing the URL would take a host without a dot for a user of Docker Hub.
-        let (host, name) = self
-            .url
-            .trim_start_matches("oci://")
-            .split_once('/')
-            .unwrap_or_default();
+        let (host, name) = self.host_and_name()?;
         let build = if version.contains(':') {
             Reference::with_digest
         } else {
             Reference::with_tag
         };
-        Ok(build(
-            host.to_owned(),
-            name.trim_end_matches('/').to_owned(),
-            version.to_owned(),
-        ))
+        Ok(build(host, name, version.to_owned()))
+    }
+
+    /// Returns the repository's URL in the registry's API.
+    ///
+    /// # Errors
+    /// If its own URL is invalid.
+    pub fn api(&self) -> Result<String, String> {
+        let reference = self.reference("latest")?;
+        let scheme = if self.plain_http { "http" } else { "https" };
+        let (host, name) = (reference.resolve_registry(), reference.repository());
+        Ok(format!("{scheme}://{host}/v2/{name}"))
+    }
+
+    /// `Reference::from_str` would take a host without a dot for a user of Docker Hub, and send the credentials there.
+    fn host_and_name(&self) -> Result<(String, String), String> {
+        let url = reqwest::Url::parse(self.url).map_err(|error| format!("invalid URL: {error}"))?;
+        let host = url.host_str().ok_or("the URL has no host")?;
+        let port = url.port().map(|it| format!(":{it}")).unwrap_or_default();
+        // A chart's name may end in a tag or digest.
+        let name = url.path().split([':', '@']).next().unwrap_or_default();
+        Ok((format!("{host}{port}"), name.trim_matches('/').to_owned()))
     }
 
     /// # Errors
@@ -163,9 +175,7 @@ impl Repository<'_> {
             .auth(&repository, auth, RegistryOperation::Pull)
             .await
             .map_err(failed)?;
-        let scheme = if self.plain_http { "http" } else { "https" };
-        let (host, name) = (repository.resolve_registry(), repository.repository());
-        let mut url: reqwest::Url = format!("{scheme}://{host}/v2/{name}/tags/list?n={TAGS_PER_PAGE}")
+        let mut url: reqwest::Url = format!("{}/tags/list?n={TAGS_PER_PAGE}", self.api()?)
             .parse()
             .map_err(failed)?;
         let mut tags = BTreeSet::new();
@@ -213,6 +223,35 @@ mod tests {
     fn a_tag_may_have_build_metadata() {
         let tags = BTreeSet::from(["0.11.0", "0.12.0_ref.abc", "latest"].map(str::to_owned));
         assert_eq!(highest_tag("0.x", &tags), Ok("0.12.0_ref.abc"));
+    }
+
+    #[test]
+    fn requests_go_to_the_host_in_the_url() {
+        for (url, host, name) in [
+            ("oci://harbor/charts/web", "harbor", "charts/web"),
+            ("oci://harbor/web/", "harbor", "web"),
+            ("oci://harbor/web@sha256:1f", "harbor", "web"),
+            ("oci://harbor:443/web", "harbor:443", "web"),
+            ("oci://localhost/web", "localhost", "web"),
+            ("oci://[fd00::1]:5000/web", "[fd00::1]:5000", "web"),
+            ("oci://registry.example/a/web", "registry.example", "a/web"),
+            ("oci://docker.io/acme/web", "index.docker.io", "acme/web"),
+        ] {
+            let repository = Repository {
+                url,
+                plain_http: false,
+                ca: None,
+                auth: RegistryAuth::Anonymous,
+            };
+            assert_eq!(repository.api(), Ok(format!("https://{host}/v2/{name}")));
+            for version in ["1.0.0", "sha256:1f"] {
+                let reference = repository.reference(version).unwrap();
+                assert_eq!(
+                    (reference.resolve_registry(), reference.repository()),
+                    (host, name)
+                );
+            }
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use fleet_api::chart_version::is_exact;
 use fleet_api::entry::Digest;
 use machinery::json::{entries, items, text};
 use oci_client::manifest::OciImageManifest;
+use oci_client::secrets::RegistryAuth;
 use reqwest::Url;
 use serde_json::Value;
 
@@ -113,15 +114,13 @@ impl Remotes {
 
     fn pull(&self, url: &str, version: &str) -> Result<(Digest, Arc<[u8]>), Finding> {
         self.check(url)?;
-        let reference: oci_client::Reference = url["oci://".len()..]
-            .parse()
-            .map_err(|error| format!("invalid reference: {error}"))?;
-        let scheme = if self.access.insecure { "http" } else { "https" };
-        let api = format!(
-            "{scheme}://{}/v2/{}",
-            reference.resolve_registry(),
-            reference.repository()
-        );
+        let repository = helm::registry::Repository {
+            url,
+            plain_http: self.access.insecure,
+            ca: None,
+            auth: RegistryAuth::Anonymous,
+        };
+        let (api, reference) = (repository.api()?, repository.reference("latest")?);
         let mut registry = Registry {
             origin: Address::parse(&api)?.origin,
             credentials: self.credentials_for(&Address::parse(url)?),
