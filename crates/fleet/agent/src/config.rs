@@ -374,19 +374,8 @@ impl Config {
 
 /// The authority of a URL, with the scheme's port if it names none.
 fn host_port(url: &str) -> Option<String> {
-    let (scheme, rest) = url.split_once("://")?;
-    let authority = rest
-        .split(['/', '?', '#'])
-        .next()
-        .filter(|authority| !authority.is_empty())?;
-    let has_port = authority
-        .rsplit_once(':')
-        .is_some_and(|(_, port)| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()));
-    Some(if has_port {
-        authority.to_owned()
-    } else {
-        format!("{authority}:{}", if scheme == "http" { 80 } else { 443 })
-    })
+    let url = url::Url::parse(url).ok()?;
+    Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?))
 }
 
 /// Whether a text has the form of a bootstrap token or of a service account token.

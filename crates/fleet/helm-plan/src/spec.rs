@@ -197,7 +197,8 @@ impl Source {
     }
 }
 
-/// A repository's URL without its user part, and the login in that part.
+/// A repository's URL without its user part, and the login in that part. The URL is not normalized, because a release
+/// is upgraded when it changes.
 fn repository(url: &str) -> Result<(String, Option<(String, String)>), SpecError> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -206,10 +207,10 @@ fn repository(url: &str) -> Result<(String, Option<(String, String)>), SpecError
         && host
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c));
-    let port = host.rsplit(']').next().and_then(|end| end.split_once(':'));
+    let repo = format!("{scheme}://{host}{}", path.trim_end_matches('/'));
     if !["http", "https", "oci"].contains(&scheme)
         || !is_host
-        || port.is_some_and(|(_, port)| port.parse::<u16>().is_err())
+        || url::Url::parse(&repo).is_err()
         || !path.chars().all(|c| c.is_ascii_graphic())
     {
         let redacted = url.rsplit('@').next().unwrap_or_default();
@@ -222,7 +223,7 @@ fn repository(url: &str) -> Result<(String, Option<(String, String)>), SpecError
     let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let (username, password) = user.split_once(':').unwrap_or((user, ""));
     let login = (!user.is_empty()).then(|| (decode(username), decode(password)));
-    Ok((format!("{scheme}://{host}{}", path.trim_end_matches('/')), login))
+    Ok((repo, login))
 }
 
 /// Returns the namespace and name of the pull secret that a spec names, for a HelmChart in `chart_namespace`.
@@ -435,6 +436,8 @@ mod tests {
                     "file:///etc",
                     "http://",
                     "oci://-x",
+                    "oci://h:port",
+                    "https://[::1",
                     "https://h/a b",
                     "/tmp",
                     "s3://b",

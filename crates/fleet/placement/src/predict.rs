@@ -6,6 +6,7 @@
 
 use fleet_api::clusters::ManagedCluster;
 use serde_json::{Value, json};
+use url::Url;
 
 use crate::model::{Inventory, InventoryFeed};
 use crate::workload::PodCounts;
@@ -86,7 +87,7 @@ impl Predictor {
         if status.predictor_enabled() != Some(true) || address.is_empty() {
             return Self::Off;
         }
-        let Some((scheme, rest)) = address.split_once("://").filter(|it| is_safe_url(*it)) else {
+        let Some(url) = safe_url(address) else {
             return Self::InvalidAddress;
         };
         if status.predictor_direct_access() == Some(true) {
@@ -97,21 +98,27 @@ impl Predictor {
             return Self::Unreachable;
         }
         let (group, version) = (fleet_api::proxies::GROUP, fleet_api::proxies::VERSION);
+        let (scheme, host, path) = (url.scheme(), url.authority(), url.path().trim_end_matches('/'));
         Self::Tunnel(format!(
-            "/apis/{group}/{version}/sockets/{id}/proxy/{scheme}/{rest}"
+            "/apis/{group}/{version}/sockets/{id}/proxy/{scheme}/{host}{path}"
         ))
     }
 }
 
-/// Returns whether an HTTP or HTTPS URL has only a host and a path, and cannot escape the proxy path that it is
+/// Parses an HTTP or HTTPS URL that has only a host and a path, and cannot escape the proxy path that it is
 /// appended to. The member supplies the URL, and the scheduler requests it with its own permissions.
-fn is_safe_url((scheme, rest): (&str, &str)) -> bool {
+fn safe_url(address: &str) -> Option<Url> {
+    let url = Url::parse(address).ok()?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~:[]/".contains(c);
-    let mut segments = rest.split('/');
-    matches!(scheme, "http" | "https")
-        && rest.chars().all(is_plain)
-        && segments.next().is_some_and(|host| !host.is_empty())
-        && rest.split('/').all(|segment| !matches!(segment, "." | ".."))
+    // The parser would add or drop slashes before the host, and resolve dots.
+    let after_scheme = address.strip_prefix(url.scheme())?.strip_prefix("://")?;
+    let is_safe = matches!(url.scheme(), "http" | "https")
+        && address.chars().all(is_plain)
+        && !after_scheme.starts_with('/')
+        && after_scheme
+            .split('/')
+            .all(|segment| !matches!(segment, "." | ".."));
+    is_safe.then_some(url)
 }
 
 /// Returns whether a feed's pods are its replicas. A Job's are not, and its share cannot change.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use fleet_api::sources::Source;
+use fleet_api::sources::{Source, with_scheme};
 use machinery::meta;
 use serde_json::Value;
+use url::Url;
 
 use crate::view::{Cell, link};
 
@@ -26,17 +27,15 @@ pub(super) fn cell(text: String, repository: &str, id: &str) -> Cell {
 
 /// A host that does not reveal its software gets the path of GitHub and Gitea.
 fn url(repository: &str, id: &str) -> Option<String> {
-    let (scheme, (authority, path)) = match repository.split_once("://") {
-        Some((scheme, rest)) => (scheme, rest.split_once('/')?),
-        None => ("ssh", repository.split_once(':').filter(|it| it.0.contains('@'))?),
-    };
+    let url = Url::parse(&with_scheme(repository)).ok()?;
     let (host, path) = (
-        authority.rsplit('@').next()?,
-        path.trim_matches('/').trim_end_matches(".git"),
+        url.host_str()?,
+        url.path().trim_matches('/').trim_end_matches(".git"),
     );
-    let origin = match scheme {
-        "http" | "https" => format!("{scheme}://{host}"),
-        "ssh" => format!("https://{}", host.split(':').next()?),
+    let origin = match url.scheme() {
+        _ if url.query().is_some() => return None,
+        "http" | "https" => url.origin().ascii_serialization(),
+        "ssh" if repository.starts_with("ssh://") || !url.username().is_empty() => format!("https://{host}"),
         _ => return None,
     };
     let is_plain = |text: &str| {
@@ -52,7 +51,7 @@ fn url(repository: &str, id: &str) -> Option<String> {
         [_] => return None,
         _ if host == "bitbucket.org" => format!("{origin}/{path}/commits/{id}"),
         _ if host.contains("gitlab") => format!("{origin}/{path}/-/commit/{id}"),
-        [.., project, name] if path.starts_with("scm/") || host.ends_with(":7999") => {
+        [.., project, name] if path.starts_with("scm/") || url.port() == Some(7999) => {
             format!("{origin}/projects/{project}/repos/{name}/commits/{id}")
         }
         _ => format!("{origin}/{path}/commit/{id}"),

@@ -4,6 +4,7 @@
 mod report;
 mod types;
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use machinery::selector::LabelSelector;
@@ -245,21 +246,38 @@ fn check_root_fields(source: SourceView<'_>) -> Result<(), String> {
     })
 }
 
-fn transport(url: &str) -> Result<Transport, &'static str> {
+/// Returns a repository's location as a URL. Git also takes an absolute path, and `[USER@]HOST:PATH` for SSH.
+pub fn with_scheme(location: &str) -> Cow<'_, str> {
+    match location.split_once(':') {
+        _ if location.starts_with('/') => format!("file://{location}").into(),
+        Some((authority, path)) if !authority.contains('/') && !path.starts_with("//") => {
+            format!("ssh://{authority}/{path}").into()
+        }
+        Some(_) | None => location.into(),
+    }
+}
+
+/// Checks the text as `git` will get it. A URL parser would repair what must be refused.
+fn transport(location: &str) -> Result<Transport, &'static str> {
     const EXPECTED: &str =
         "expected https://HOST/PATH, or the same with http, ssh, git or oci, or USER@HOST:PATH";
-    let (transport, rest, separator) = match url.split_once("://") {
+    let url = with_scheme(location);
+    let (scheme, rest) = url.split_once("://").ok_or(EXPECTED)?;
+    let transport = match scheme {
         _ if url.contains(char::is_control) => return Err(EXPECTED),
-        _ if url.starts_with('/') || url.starts_with("file:///") => return Ok(Transport::File),
-        Some(("https", rest)) => (Transport::Https, rest, '/'),
-        Some(("http", rest)) => (Transport::Http, rest, '/'),
-        Some(("ssh", rest)) => (Transport::Ssh, rest, '/'),
-        Some(("git", rest)) => (Transport::Git, rest, '/'),
-        Some(("oci", rest)) => (Transport::Oci, rest, '/'),
-        None if url.split(':').next().is_some_and(|it| it.contains('@')) => (Transport::Ssh, url, ':'),
+        "file" if rest.starts_with('/') => return Ok(Transport::File),
+        "https" => Transport::Https,
+        "http" => Transport::Http,
+        "ssh" => Transport::Ssh,
+        "git" => Transport::Git,
+        "oci" => Transport::Oci,
         _ => return Err(EXPECTED),
     };
-    let (authority, path) = rest.split_once(separator).ok_or(EXPECTED)?;
+    let (authority, path) = rest.split_once('/').ok_or(EXPECTED)?;
+    // Without a user, `HOST:PATH` is more likely a mistyped URL.
+    if url != location && !authority.contains('@') {
+        return Err(EXPECTED);
+    }
     let is_plain = |part: &str| {
         !part.is_empty()
             && !part.trim_start_matches('[').starts_with('-')
@@ -314,6 +332,8 @@ mod tests {
             "git@-h:a",
             "git@h:-a",
             "h/a",
+            "a/b@h:c",
+            "https:/h/a",
             "https://u:hunter2@h/a",
             "https://hunter2@h/a",
             "ssh://u:hunter2@h/a",

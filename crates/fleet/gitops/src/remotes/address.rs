@@ -16,11 +16,7 @@ pub(crate) struct Address {
 impl Address {
     /// Refuses a URL that a client or server could take for another path.
     pub(crate) fn parse(text: &str) -> Result<Self, Finding> {
-        let text = match text.split_once(':') {
-            _ if text.starts_with('/') => format!("file://{text}"),
-            Some((host, path)) if !path.starts_with("//") => format!("ssh://{host}/{path}"),
-            Some(_) | None => text.to_owned(),
-        };
+        let text = fleet_api::sources::with_scheme(text);
         let url = Url::parse(&text).map_err(|error| format!("invalid URL: {error}"))?;
         let path = text
             .split('?')
@@ -109,6 +105,7 @@ mod tests {
             ("/srv/git", "file:///srv/git/lib", true),
             (acme, "https://git.example/acme-fork/lib", false),
             (acme, "http://git.example/acme/lib", false),
+            (acme, "https:git.example/acme/lib", false),
             (acme, "https://git.example:8443/acme/lib", false),
             ("https://git.example", "https://git.example.test/acme", false),
             (

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use http::Uri;
 use percent_encoding::percent_decode_str;
+use url::{Position, Url};
 
 use crate::error::{BoxError, Error};
 
@@ -61,32 +62,39 @@ impl Proxy {
             .transpose()
     }
 
-    fn parse(field: &str, url: &str) -> Result<Self, BoxError> {
-        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-        let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
+    fn parse(field: &str, text: &str) -> Result<Self, BoxError> {
         let invalid = || {
+            let without_login = text.rsplit('@').next().unwrap_or_default();
             format!(
-                "{field}: \"{scheme}://{host}\" is not a URL with the scheme http, https or socks5 and a host"
+                "{field}: the URL of {without_login:?} needs the scheme http, https or socks5, a host, and any user name \
+                 and password percent-encoded"
             )
         };
-        let (protocol, transport, default_port) = match scheme.to_ascii_lowercase().as_str() {
+        let default_scheme = if text.contains("://") { "" } else { "http://" };
+        let url = Url::parse(&format!("{default_scheme}{text}")).map_err(|_| invalid())?;
+        // After an unescaped `/` or `#` in a password, the user name would be taken for the host.
+        if url[Position::BeforePath..].contains('@') {
+            return Err(invalid().into());
+        }
+        let (protocol, transport, default_port) = match url.scheme() {
             "http" => (Protocol::Connect, "http", 80),
             "https" => (Protocol::Connect, "https", 443),
             "socks5" | "socks5h" => (Protocol::Socks5, "http", 1080),
             _ => return Err(invalid().into()),
         };
-        let parsed = Uri::try_from(format!("{transport}://{host}")).map_err(|_| invalid())?;
-        let name = parsed.host().filter(|name| !name.is_empty());
-        let (name, port) = (
-            name.ok_or_else(invalid)?,
-            parsed.port_u16().unwrap_or(default_port),
+        let (host, port) = (
+            url.host_str().ok_or_else(invalid)?,
+            url.port().unwrap_or(default_port),
         );
         let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        let login = (
+            decoded(url.username()),
+            decoded(url.password().unwrap_or_default()),
+        );
         Ok(Self {
             protocol,
-            address: format!("{transport}://{name}:{port}").parse()?,
-            login: (!login.is_empty()).then(|| (decoded(user), decoded(password))),
+            address: format!("{transport}://{host}:{port}").parse()?,
+            login: url.authority().contains('@').then_some(login),
         })
     }
 }
@@ -184,7 +192,12 @@ mod tests {
             let proxy = Proxy::parse("proxy-url", url).unwrap();
             assert_eq!((proxy.protocol, &*proxy.address.to_string()), (protocol, address));
         }
-        for url in ["ftp://u:secret@proxy", "http://u:secret@", "u:secret@a b"] {
+        for url in [
+            "ftp://u:secret@proxy",
+            "http://u:secret@",
+            "u:secret@a b",
+            "u:1#secret@proxy",
+        ] {
             let error = Proxy::parse("proxy-url", url).err().unwrap().to_string();
             assert!(
                 error.starts_with("proxy-url: ") && !error.contains("secret"),
