@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+/// Returns `base`, doubled a number of times, but at most `max`. It has no jitter.
+pub fn doubled(base: Duration, times: u32, max: Duration) -> Duration {
+    base.saturating_mul(2_u32.saturating_pow(times)).min(max)
+}
+
 /// Doubling delays from `base` to `max`, each shortened by up to half at random.
 #[derive(Debug, Clone)]
 pub struct Backoff {
@@ -22,8 +27,7 @@ impl Backoff {
 
     /// The next delay; `random` picks the jitter.
     pub fn next_delay(&mut self, random: u64) -> Duration {
-        let factor = 1_u32.checked_shl(self.attempts.min(31)).unwrap_or(u32::MAX);
-        let delay = self.base.saturating_mul(factor).min(self.max);
+        let delay = doubled(self.base, self.attempts, self.max);
         self.attempts = self.attempts.saturating_add(1);
         let half = delay / 2;
         let jitter_per_mille = (random % 1_000) as u32;

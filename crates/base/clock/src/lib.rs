@@ -4,7 +4,7 @@
 //! value from it) as an argument, so that a simulation can inject its own. Monotonic time is tokio's, which a paused
 //! runtime controls. The entry types are [`Env`] and [`disk::Disk`].
 //!
-//! It also has helpers that every layer needs: [`MutexExt`], [`fnv1a`] and [`LruCache`].
+//! It also has helpers that every layer needs: [`MutexExt`], [`fnv1a`], [`varint`] and [`LruCache`].
 
 pub mod backoff;
 pub mod debounce;
@@ -14,6 +14,7 @@ mod hash;
 mod lock;
 mod lru;
 mod random;
+pub mod varint;
 
 pub use backoff::Backoff;
 pub use env::{Clock, Env, ManualClock, OsRandom, Random, SystemClock};

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use storage_api::Revision;
+use storage_api::packed::{write_string, write_varint};
 use store::encryption::NamedKey;
 use store::frame;
 
@@ -89,8 +90,8 @@ pub(crate) fn put_blob(
     } else {
         PLAIN_BLOB
     });
-    put_string(out, &object.uid);
-    put_string(out, &object.resource_version);
+    write_string(out, &object.uid);
+    write_string(out, &object.resource_version);
     match cipher {
         None => out.extend_from_slice(&object.bytes),
         Some(cipher) => {
@@ -144,24 +145,24 @@ pub(crate) fn put_commit(out: &mut Vec<u8>, commit: &Commit) {
         TableId::Cache => out.push(1),
         TableId::Queue => out.push(2),
     }
-    put_number(out, *id);
-    put_number(out, *previous_id);
+    write_varint(out, *id);
+    write_varint(out, *previous_id);
     let TableMetadata {
         resource_version,
         integrity,
         last_updated,
         last_used,
     } = metadata;
-    put_string(out, resource_version);
+    write_string(out, resource_version);
     let integrity = INTEGRITIES.iter().position(|variant| variant == integrity);
-    put_number(out, integrity.expect("every variant is listed") as u64);
+    write_varint(out, integrity.expect("every variant is listed") as u64);
     for time in [last_updated, last_used] {
-        put_number(out, time.as_second().cast_unsigned());
+        write_varint(out, time.as_second().cast_unsigned());
     }
     for ((namespace, name), blob) in entries {
-        put_string(out, namespace);
-        put_string(out, name);
-        put_number(out, *blob);
+        write_string(out, namespace);
+        write_string(out, name);
+        write_varint(out, *blob);
     }
 }
 
@@ -199,21 +200,8 @@ fn put_stream_key(out: &mut Vec<u8>, key: &StreamKey) {
         label_selector,
         field_selector,
     ] {
-        put_string(out, part);
+        write_string(out, part);
     }
-}
-
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-fn put_string(out: &mut Vec<u8>, text: &str) {
-    put_number(out, text.len() as u64);
-    out.extend_from_slice(text.as_bytes());
 }
 
 /// Reads the fields of a payload in order.
@@ -227,15 +215,7 @@ impl<'a> Decoder<'a> {
     }
 
     fn number(&mut self) -> Option<u64> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Some(number);
-            }
-        }
-        None
+        clock::varint::read(&mut self.remaining)
     }
 
     fn string(&mut self) -> Option<&'a str> {

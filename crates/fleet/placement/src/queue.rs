@@ -88,7 +88,7 @@ impl<K: Ord + Clone> Queue<K> {
     /// If the item was added again in the meantime, that entry takes over its attempts and backoff.
     pub fn retry(&mut self, item: Item<K>, now: Duration) {
         let attempts = item.attempts.saturating_add(1);
-        let until = now + backoff(attempts);
+        let until = now + clock::backoff::doubled(INITIAL_BACKOFF, item.attempts, MAX_BACKOFF);
         let priority = self
             .remove(&item.key)
             .map_or(item.priority, |entry| entry.priority);
@@ -185,11 +185,6 @@ impl<K: Ord + Clone> Queue<K> {
         }
         Some(entry)
     }
-}
-
-fn backoff(attempts: u32) -> Duration {
-    let doublings = attempts.saturating_sub(1).min(16);
-    (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF)
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The protobuf wire format: varints, tags, lengths.
 
+use clock::varint;
+
 use crate::protobuf::Error;
 
 /// Wire type of integers and booleans.
@@ -13,17 +15,7 @@ const GROUP_END: u8 = 4;
 const FIXED32: u8 = 5;
 
 pub(crate) fn read_varint(input: &mut &[u8]) -> Result<u64, Error> {
-    let mut value = 0u64;
-    for (i, byte) in input.iter().take(10).enumerate() {
-        value |= u64::from(byte & 0x7f)
-            .checked_shl(7 * u32::try_from(i).unwrap_or(0))
-            .unwrap_or(0);
-        if byte & 0x80 == 0 {
-            *input = &input[i + 1..];
-            return Ok(value);
-        }
-    }
-    Err(Error::Malformed)
+    varint::read(input).ok_or(Error::Malformed)
 }
 
 /// Reads a field's number and wire type; `None` at the end.
@@ -88,33 +80,21 @@ pub(crate) fn skip(input: &mut &[u8], wire_type: u8, number: u32, depth: usize) 
     }
 }
 
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(low_seven_bits(value) | 0x80);
-        value >>= 7;
-    }
-    out.push(low_seven_bits(value));
-}
-
-fn low_seven_bits(value: u64) -> u8 {
-    u8::try_from(value & 0x7f).unwrap_or(0)
-}
-
 /// Appends a field's number and wire type.
 pub(crate) fn put_tag(out: &mut Vec<u8>, number: u32, wire_type: u8) {
-    put_varint(out, (u64::from(number) << 3) | u64::from(wire_type));
+    varint::write(out, (u64::from(number) << 3) | u64::from(wire_type));
 }
 
 /// Appends a field of bytes or text.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     put_tag(out, number, BYTES);
-    put_varint(out, u64::try_from(value.len()).unwrap_or(u64::MAX));
+    varint::write(out, u64::try_from(value.len()).unwrap_or(u64::MAX));
     out.extend_from_slice(value);
 }
 
 pub(crate) fn put_int(out: &mut Vec<u8>, number: u32, value: i64) {
     put_tag(out, number, VARINT);
-    put_varint(out, value.cast_unsigned());
+    varint::write(out, value.cast_unsigned());
 }
 
 /// Appends a field of eight bytes.
@@ -135,7 +115,7 @@ pub(crate) fn put_message<T>(out: &mut Vec<u8>, number: u32, body: impl FnOnce(&
         Ok(short) if short < 0x80 => out[length_offset] = short,
         _ => {
             let mut prefix = Vec::with_capacity(10);
-            put_varint(&mut prefix, u64::try_from(length).unwrap_or(u64::MAX));
+            varint::write(&mut prefix, u64::try_from(length).unwrap_or(u64::MAX));
             out.splice(length_offset..=length_offset, prefix);
         }
     }

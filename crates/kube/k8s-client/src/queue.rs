@@ -333,9 +333,9 @@ impl<K: Ord + Clone> Queue<K> {
         let delay = {
             let mut state = self.state();
             let failures = state.failures.entry(item.clone()).or_default();
-            let factor = 1_u32.checked_shl(*failures).unwrap_or(u32::MAX);
+            let delay = clock::backoff::doubled(base, *failures, max);
             *failures = failures.saturating_add(1);
-            base.saturating_mul(factor).min(max)
+            delay
         };
         self.add_after(item, delay);
     }

@@ -1,16 +1,10 @@
 //! A compact binary encoding: LEB128 integers and length-prefixed strings.
 
+pub use clock::varint::write as write_varint;
+
 /// The input is truncated or invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Malformed;
-
-pub fn write_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
 
 pub fn write_string(out: &mut Vec<u8>, text: &str) {
     write_varint(out, text.len() as u64);
@@ -52,19 +46,7 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`Malformed`] if it is truncated or has more than 64 bits.
     pub fn read_varint(&mut self) -> Result<u64, Malformed> {
-        let mut value = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.read_byte()?;
-            let part = u64::from(byte & 0x7f);
-            if shift == 63 && part > 1 {
-                return Err(Malformed);
-            }
-            value |= part << shift;
-            if byte & 0x80 == 0 {
-                return Ok(value);
-            }
-        }
-        Err(Malformed)
+        clock::varint::read(&mut self.0).ok_or(Malformed)
     }
 
     /// Reads an integer as a `usize`.

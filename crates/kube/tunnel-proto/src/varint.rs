@@ -17,19 +17,10 @@ pub(crate) fn put(out: &mut impl BufMut, value: i64) {
 
 /// Decodes a varint and returns it with its length. Returns `None` if it is truncated or exceeds 64 bits.
 pub(crate) fn get(bytes: &[u8]) -> Option<(i64, usize)> {
-    let mut value = 0_u64;
-    for (index, byte) in bytes.iter().take(MAX_LEN).enumerate() {
-        let group = u64::from(byte & 0x7f);
-        if index == MAX_LEN - 1 && group > 1 {
-            return None;
-        }
-        value |= group << (7 * index);
-        if byte & 0x80 == 0 {
-            let half = (value >> 1).cast_signed();
-            return Some((half ^ -((value & 1).cast_signed()), index + 1));
-        }
-    }
-    None
+    let mut rest = bytes;
+    let value = clock::varint::read(&mut rest)?;
+    let half = (value >> 1).cast_signed();
+    Some((half ^ -((value & 1).cast_signed()), bytes.len() - rest.len()))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use clock::varint;
 use edge_policy::check::Image;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
@@ -92,11 +93,11 @@ fn text(bytes: &[u8]) -> String {
 /// The encoded values of one field of a protobuf message, up to the first malformed byte.
 fn field(mut message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
     let fields = std::iter::from_fn(move || {
-        let tag = take_varint(&mut message)?;
+        let tag = varint::read(&mut message)?;
         let length = match tag & 7 {
             0 => message.iter().position(|byte| *byte < 0x80)? + 1,
             1 => 8,
-            2 => take_varint(&mut message)?.try_into().ok()?,
+            2 => varint::read(&mut message)?.try_into().ok()?,
             5 => 4,
             _ => return None,
         };
@@ -105,12 +106,6 @@ fn field(mut message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
     fields
         .filter(move |(found, _)| *found == number)
         .map(|(_, value)| value)
-}
-
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let length = bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1;
-    let groups = bytes.split_off(..length)?.iter().rev();
-    Some(groups.fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
 }
 
 #[cfg(test)]

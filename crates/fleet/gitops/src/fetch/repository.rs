@@ -40,7 +40,7 @@ impl Remote<'_> {
 
 /// Returns the delay after a number of consecutive failures: from 2 s to 5 min.
 pub(crate) fn backoff(failures: u32) -> Duration {
-    Duration::from_secs((1 << failures.min(9)).min(300))
+    clock::backoff::doubled(Duration::from_secs(1), failures, Duration::from_mins(5))
 }
 
 /// A checkout, as the Sources of its repository share it.
