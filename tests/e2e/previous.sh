@@ -2,7 +2,7 @@
 # previous.sh [COMMIT]    builds the previous release, or COMMIT, and prints the path of its program
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-commit=$(git rev-parse --verify "${1:-58d5a8c7}^{commit}")
+commit=$(git rev-parse --verify "${1:-57f6d2f3}^{commit}")
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 program=$target/skew/tombolo-$commit
 

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use bytes::Bytes;
 use fleet_api::apps::{MANIFESTS, SUBSCRIPTIONS};
-use fleet_api::entry::{PAYLOAD_REFERENCES, SHARED_PAYLOADS};
 use fleet_api::kubernetes::NAMESPACES;
 use fleet_api::names::{AGENT_VERSION_PREFIX, RESERVED_NAMESPACE, SYSTEM_NAMESPACE};
 use futures::future::try_join_all;
@@ -109,7 +108,7 @@ async fn fill(clients: &[Client], applications: &[Vec<Value>]) -> anyhow::Result
     )
     .await?;
     add_clusters(clients, CLUSTERS_PER_APPLICATION).await?;
-    let agent_status = || json!({"features": [PAYLOAD_REFERENCES, SHARED_PAYLOADS, fleet_api::index::FEATURE], "encryptionKey": ENCRYPTION_KEY, "agentVersion": AGENT_VERSION_PREFIX});
+    let agent_status = || json!({"features": [fleet_api::proxies::DEMAND_FEATURE], "encryptionKey": ENCRYPTION_KEY, "agentVersion": AGENT_VERSION_PREFIX});
     patch_cluster_status(clients, CLUSTERS_PER_APPLICATION, move |_| agent_status()).await?;
     let mut requests = Vec::new();
     for (index, objects) in applications.iter().enumerate() {

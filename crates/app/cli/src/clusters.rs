@@ -80,7 +80,13 @@ pub async fn clusters(
     if matches!(format, Format::Wide) {
         header.push("AGENT".to_owned());
         for (row, cluster) in rows.iter_mut().zip(&clusters) {
-            row.push(ManagedCluster::view(cluster).agent_release().to_owned());
+            row.push(
+                ManagedCluster::view(cluster)
+                    .status()
+                    .agent_version()
+                    .unwrap_or_default()
+                    .to_owned(),
+            );
         }
     }
     if let Some(wanted) = further_cas(hub).await {

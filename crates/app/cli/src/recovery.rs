@@ -84,7 +84,7 @@ pub async fn backup_identity(
     )?;
     if !lacking.is_empty() {
         hub.warn(&format!(
-            "no record in {}: an agent gets one when it is connected, and of 0.5.0 or later",
+            "no record in {}: an agent gets one when it is connected",
             some_of(lacking)
         ));
     }

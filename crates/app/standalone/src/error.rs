@@ -29,7 +29,7 @@ pub enum Error {
     /// A newer release has written the data directory.
     #[error(
         "Tombolo {release} has written {path:?}, and this is {current}: start that release, or `tombolo restore` a backup \
-         from before the upgrade. --allow-downgrade starts anyway, and may delete what only {release} knows",
+         from before the upgrade",
         current = crate::release::CURRENT
     )]
     NewerRelease { path: PathBuf, release: String },

@@ -7,7 +7,7 @@ use clock::disk::is_full;
 use crate::{Error, data_dir};
 
 pub(crate) const CURRENT: &str = env!("CARGO_PKG_VERSION");
-/// In the directory of the keys, whose files a backup holds. Releases before 0.5.0 restore it, and never read it.
+/// In the directory of the keys, whose files a backup holds.
 pub(crate) const FILE: &str = "release";
 
 fn order(release: &str) -> Option<Vec<u64>> {

@@ -53,8 +53,6 @@ pub struct UpConfig {
     pub demo: bool,
     /// Whether to exit once everything is ready.
     pub exit_when_ready: bool,
-    /// Whether to start on the data of a newer release.
-    pub allows_downgrade: bool,
     /// Whether to first advance the rotation of the hub's CA by one step.
     pub rotate_ca: bool,
     /// Whether a new key signs ServiceAccount tokens from now on.
@@ -69,10 +67,6 @@ pub struct UpConfig {
     pub settings: Settings,
     /// The Helm binary of the controllers and of the simulated members.
     pub helm: helm::Helm,
-    /// See [`controllers::Config::shared_payloads`].
-    pub shared_payloads: bool,
-    /// See [`controllers::Config::payload_indexes`].
-    pub payload_indexes: bool,
     /// See [`controllers::Config::retain_data`].
     pub retain_data: Option<String>,
     /// The controllers of Sources and of the fleet's metrics.
@@ -113,7 +107,7 @@ pub async fn up(
 ) -> Result<(), Error> {
     let dir = DataDir::lock(&config.data_dir)?;
     let keys = dir.root().join(plane::PKI_DIR);
-    if let Some(release) = release::newer(&keys)?.filter(|_| !config.allows_downgrade) {
+    if let Some(release) = release::newer(&keys)? {
         let path = config.data_dir;
         return Err(Error::NewerRelease { path, release });
     }
@@ -406,8 +400,6 @@ async fn start_roles(
         profile_server: hub_plane.url.clone(),
         // Concurrent writes share an fsync.
         workers: 40,
-        shared_payloads: config.shared_payloads,
-        payload_indexes: config.payload_indexes,
         retain_data: config.retain_data.clone(),
         helm: config.helm.clone(),
         admin_namespaces: config.settings.admin_namespaces.clone(),

@@ -36,10 +36,7 @@ pub(crate) struct UpgradeArgs {
     /// A file with the spec of a Rollout [default: one cluster, then a tenth at a time].
     #[arg(long, value_name = "FILE")]
     rollout: Option<PathBuf>,
-    /// The image of the Job that makes the change. Needed to go back to a release before 0.5.0 [default: --image].
-    #[arg(long, value_name = "IMAGE", value_parser = image)]
-    job_image: Option<String>,
-    /// A pull secret of that Job, besides those of the connected agents; may be repeated.
+    /// A pull secret of the Job that makes the change, besides those of the connected agents; may be repeated.
     #[arg(long, value_name = "NAME", value_parser = pull_secret)]
     image_pull_secret: Vec<Value>,
     /// A toleration of that Job, besides those of the connected agents; may be repeated.
@@ -80,7 +77,6 @@ pub(crate) async fn start(
             format!("--image={}", args.target.image),
             format!("--timeout={}s", args.target.timeout.as_secs()),
         ],
-        job_image: args.job_image.unwrap_or_else(|| args.target.image.clone()),
         image: args.target.image,
         timeout: args.target.timeout,
         rollout: args

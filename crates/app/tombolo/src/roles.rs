@@ -188,8 +188,6 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
     config.custom_kinds = args.replica_path.iter().cloned().collect();
     config.election = election(&args.role, names::CONTROLLERS, env)?;
     config.settle = args.settle;
-    config.shared_payloads = !args.delivery.no_shared_payloads;
-    config.payload_indexes = !args.delivery.no_payload_indexes;
     config.retain_data.clone_from(&args.delivery.retain_data);
     config
         .profile_namespace

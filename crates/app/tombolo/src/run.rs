@@ -558,13 +558,10 @@ fn up_config(mut args: UpArgs) -> anyhow::Result<UpConfig> {
         anyhow::bail!("{problem}");
     }
     Ok(UpConfig {
-        allows_downgrade: args.allow_downgrade,
         feature_gates,
         placement: roles::placement_config(args.scheduler_config.as_deref())?,
         search: args.search.config()?,
         helm: args.helm.on_hub(&args.sources.credential_helper),
-        shared_payloads: !args.delivery.no_shared_payloads,
-        payload_indexes: !args.delivery.no_payload_indexes,
         retain_data: args.delivery.retain_data.or(args.demo.then(|| "7d".to_owned())),
         data_dir: args.data_dir,
         listen: args.listen,

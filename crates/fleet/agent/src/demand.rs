@@ -6,8 +6,6 @@ use futures::future::BoxFuture;
 use k8s_client::Client;
 use runtime::Chain;
 
-use crate::payloads;
-
 /// A client of the hub's `sockets/{id}/demand` endpoint.
 #[derive(Debug)]
 pub(crate) struct HubDemand {
@@ -18,23 +16,29 @@ pub(crate) struct HubDemand {
 impl Source for HubDemand {
     fn demand<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Result<Option<Demand>, String>> {
         Box::pin(async move {
-            let path = format!(
-                "{}/sockets/{}/demand?{}=true",
-                payloads::api_root(),
-                self.cluster_id,
-                fleet_api::pause::FEATURE
-            );
+            let path = proxies::path(proxies::DEMAND, &self.cluster_id);
             match self.client.get_path(&path).await {
                 Ok(response) => serde_json::from_value(response)
                     .map(Some)
                     .map_err(|error| error.to_string()),
-                // Clusternet's hub and older releases neither serve this subresource nor grant access to it.
+                // Clusternet's hub neither serves this subresource nor grants access to it.
                 Err(error) if error.is_forbidden() || error.is_not_found() => Ok(None),
-                Err(error) => match payloads::features(&self.client).await {
-                    Some(features) if !features.contains(&proxies::DEMAND_FEATURE) => Ok(None),
-                    Some(_) | None => Err(Chain(&error).to_string()),
+                Err(error) => match is_served(&self.client).await {
+                    Some(false) => Ok(None),
+                    Some(true) | None => Err(Chain(&error).to_string()),
                 },
             }
         })
+    }
+}
+
+/// Returns whether the hub serves the demand, as Tombolo's does and Clusternet's does not, or `None` if discovery fails.
+pub(crate) async fn is_served(hub: &Client) -> Option<bool> {
+    let path = format!("/apis/{}", proxies::SOCKETS.api_version());
+    match hub.get_path(&path).await {
+        Ok(list) => Some(machinery::json::items(&list["resources"]).any(|it| it["name"] == proxies::DEMAND)),
+        // The hub does not serve this API group.
+        Err(error) if error.is_not_found() => Some(false),
+        Err(_) => None,
     }
 }

@@ -20,11 +20,10 @@ use crate::config::Config;
 use crate::error::chain;
 use crate::informers::Informers;
 use crate::metered::{self, Metered};
-use crate::payloads::Features;
 use crate::problems::Problems;
 use crate::recovery::{Recovery, is_untrusted};
 use crate::report::{self, Cidrs, Health, Snapshot, Usage};
-use crate::sealing_key;
+use crate::{demand, sealing_key};
 
 /// How long the first sample waits for the member's caches to sync.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,10 +32,7 @@ const CONFLICT_TRIES: u32 = 5;
 /// The number of consecutive 401 responses that ends the session.
 const MAX_UNAUTHORIZED: u32 = 3;
 
-/// The features that depend on the permissions of `join --teams`.
-const IDENTITY_FEATURES: [&str; 2] = [teams::FEATURE, teams::ADMINISTRATORS_FEATURE];
-
-/// Returns those that the cluster has, given the namespace that only `join --teams` creates.
+/// Returns the features that depend on the permissions of `join --teams`, given the namespace that only it creates.
 fn identity_features(namespace: Option<&Value>) -> Vec<&'static str> {
     let is_bound = namespace.and_then(|it| meta::annotation(it, teams::ADMINISTRATORS_BOUND)) == Some("true");
     let found = [
@@ -90,8 +86,9 @@ impl Heartbeat {
             tracing::warn!("cannot watch nodes or pods; the cluster status will omit them");
         }
         let (mut cidrs, mut problems) = (Cidrs::default(), Problems::default());
-        let mut features = Features::default();
-        let (mut permitted, mut is_metered) = (Vec::new(), false);
+        // When the hub was last found to be Tombolo's, if it is.
+        let mut tombolo_hub_at: Option<Instant> = None;
+        let (mut permitted, mut is_metered) = (Vec::<&str>::new(), false);
         let mut last: Option<(Instant, Value)> = None;
         let mut unauthorized = 0;
         let mut backoff = Backoff::new(Duration::from_secs(1), self.config.collect_interval);
@@ -106,8 +103,13 @@ impl Heartbeat {
             if due && (cidrs.cluster.is_none() || cidrs.service.is_none()) {
                 cidrs = self.find_cidrs().await;
             }
+            if due
+                && tombolo_hub_at.is_none_or(|at| at.elapsed() >= metered::POLL_INTERVAL)
+                && let Some(is_served) = demand::is_served(&self.hub).await
+            {
+                tombolo_hub_at = is_served.then(Instant::now);
+            }
             if due {
-                features.refresh(&self.hub).await;
                 sealing_key::refresh(&self.member, &self.config.namespace, &self.ring, &self.env).await;
             }
             if let Ok(found) = self
@@ -119,14 +121,12 @@ impl Heartbeat {
             {
                 (permitted, last) = (current, None);
             }
-            let announced = Vec::from_iter(
-                features
-                    .served
-                    .iter()
-                    .copied()
-                    .filter(|it| !IDENTITY_FEATURES.contains(it) || permitted.contains(it))
-                    .chain(is_metered.then_some(proxies::METERED_FEATURE)),
-            );
+            let mut announced = Vec::new();
+            if tombolo_hub_at.is_some() {
+                announced.push(proxies::DEMAND_FEATURE);
+                announced.extend(permitted.iter().copied());
+            }
+            announced.extend(is_metered.then_some(proxies::METERED_FEATURE));
             let mut sample = self.sample(&mut problems).await;
             let changed = last
                 .as_ref()

@@ -112,7 +112,7 @@ impl Recovery<'_> {
                     stored = Some(renewed);
                     own_cluster.put(cluster);
                 }
-                // Clusternet's hub, and one of an earlier release.
+                // Clusternet's hub.
                 Err(error) if error.is_forbidden() || error.is_not_found() => {
                     tracing::debug!(error = %chain(&error), "the hub issues no record of this cluster");
                 }

@@ -37,7 +37,6 @@ const RETRY_ALLOWANCE: Duration = Duration::from_mins(2);
 #[derive(Debug, Default)]
 pub struct Request {
     pub image: String,
-    pub job_image: String,
     pub job_arguments: Vec<String>,
     pub timeout: Duration,
     /// A Rollout's spec.
@@ -76,9 +75,7 @@ impl Member {
                     "it runs Clusternet's agent"
                 }
                 (_, Some(None)) => "its agent does not run in a pod",
-                _ if !cluster.has_feature(run::FEATURE) => {
-                    "its agent is older than 0.4.0; upgrade it with `tombolo join`"
-                }
+                _ if cluster.has_outdated_agent() => "its agent is too old; upgrade it with `tombolo join`",
                 _ => return None,
             },
         )
@@ -87,7 +84,7 @@ impl Member {
 
 fn job(name: &str, request: &Request, members: &[&Member]) -> Value {
     let options = AgentOptions {
-        image: &request.job_image,
+        image: &request.image,
         hub_url: "",
         name: None,
         sync_mode: None,
@@ -286,9 +283,9 @@ async fn withdraw(hub: &Hub, upgrade: &Value, staying: &BTreeSet<&str>) -> Resul
 mod tests {
     use super::*;
 
-    fn member(version: &str, feature: &str, deployment: Option<Value>) -> Member {
+    fn member(version: &str, deployment: Option<Value>) -> Member {
         Member {
-            cluster: json!({"status": {"agentVersion": version, "features": [feature]}}),
+            cluster: json!({"status": {"agentVersion": version}}),
             deployment,
         }
     }
@@ -299,22 +296,15 @@ mod tests {
 
     #[test]
     fn a_cluster_is_skipped_only_for_what_is_known() {
-        for (version, feature, deployment, expected) in [
-            ("tombolo/0.1.0", run::FEATURE, None, "upgraded"),
-            ("tombolo/0.1.0", run::FEATURE, Some(deployment("old")), "upgraded"),
-            ("tombolo/0.5.0", run::FEATURE, Some(deployment("new")), "upgraded"),
-            (
-                "tombolo/0.5.0",
-                run::FEATURE,
-                Some(Value::Null),
-                "not run in a pod",
-            ),
-            ("tombolo/0.1.0", "", None, "older"),
-            ("v0.18.0", "", None, "Clusternet's"),
+        let current = concat!("tombolo/", env!("CARGO_PKG_VERSION"));
+        for (version, deployment, expected) in [
+            (current, None, "upgraded"),
+            (current, Some(deployment("new")), "upgraded"),
+            (current, Some(Value::Null), "not run in a pod"),
+            ("tombolo/0.5.0", None, "too old"),
+            ("v0.18.0", None, "Clusternet's"),
         ] {
-            let reason = member(version, feature, deployment)
-                .skip_reason()
-                .unwrap_or("upgraded");
+            let reason = member(version, deployment).skip_reason().unwrap_or("upgraded");
             assert!(reason.contains(expected), "{expected}: {reason}");
         }
     }
@@ -326,7 +316,7 @@ mod tests {
             json!({"nodeAffinity": install::agent_node_affinity()});
         for (deployment, has_affinity) in [(None, true), (Some(usual), true), (Some(deployment("a")), false)]
         {
-            let job = job("x", &Request::default(), &[&member("", "", deployment)]);
+            let job = job("x", &Request::default(), &[&member("", deployment)]);
             let affinity = &job["spec"]["template"]["spec"]["affinity"]["nodeAffinity"];
             assert_eq!(*affinity == install::agent_node_affinity(), has_affinity, "{job}");
         }
@@ -347,7 +337,7 @@ mod tests {
 
     #[test]
     fn the_job_has_the_pull_secrets_of_all_agents() {
-        let members = ["a", "b", "a"].map(|it| member("", "", Some(deployment(it))));
+        let members = ["a", "b", "a"].map(|it| member("", Some(deployment(it))));
         let job = job("x", &Request::default(), &members.each_ref());
         assert_eq!(
             job["spec"]["template"]["spec"]["imagePullSecrets"],

@@ -6,10 +6,9 @@ use distribution::sync;
 use fleet_api::annotations::{FEED_PROTECTION, KEEP};
 use fleet_api::apps::{MANIFESTS, SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{Hold, Verb};
-use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
+use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
 use fleet_api::finalizers;
-use fleet_api::proxies::DEMAND_FEATURE;
 use fleet_api::resolver::Resolver;
 use fleet_client::resolve::Selection;
 use k8s_client::{DeleteOptions, DryRun, ListOptions};
@@ -401,11 +400,8 @@ async fn check_orphaning(hub: &Hub, subscription: &Value) -> Result<(), Error> {
 
 fn can_orphan(subscription: &Value, clusters: &[Value]) -> Result<(), Error> {
     let bound = Subscription::view(subscription).status().binding_clusters();
-    let would_delete = |cluster: &&Value| {
-        bound.contains(&namespaced_name(cluster))
-            && sync::deployer_of(cluster) != sync::Deployer::Hub
-            && !ManagedCluster::view(cluster).has_feature(DEMAND_FEATURE)
-    };
+    let would_delete =
+        |cluster: &&Value| bound.contains(&namespaced_name(cluster)) && !sync::deploys_extensions(cluster);
     let reason = if meta::is_deleting(subscription) && !is_kept(subscription) {
         "it is being deleted already".to_owned()
     } else if !bound.is_empty() && !hold::has_tombolo_controllers(subscription) {
@@ -602,7 +598,10 @@ mod tests {
             json!({"metadata": {"namespace": "n", "name": name}, "spec": {"syncMode": "Pull"},
                 "status": {"features": features}})
         };
-        let clusters = [cluster("new", &[DEMAND_FEATURE]), cluster("old", &[])];
+        let clusters = [
+            cluster("new", &[fleet_api::proxies::DEMAND_FEATURE]),
+            cluster("old", &[]),
+        ];
         let (applied, deleting) = (json!([{"type": "Applied"}]), json!("2026-01-01T00:00:00Z"));
         for (bound, conditions, deleted_at, expected) in [
             ("n/new", &applied, &Value::Null, ""),

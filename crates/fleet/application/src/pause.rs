@@ -62,7 +62,7 @@ impl Scope {
         if let Some(old) = self
             .clusters
             .iter()
-            .find(|it| !ManagedCluster::view(it).has_feature(pause::FEATURE))
+            .find(|it| !ManagedCluster::view(it).has_extensions())
         {
             return Err(Error::CannotPause(meta::name(old).to_owned()));
         }

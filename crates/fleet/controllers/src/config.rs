@@ -46,10 +46,6 @@ pub struct Config {
     /// How long to wait for further edits before updating existing Descriptions. A Subscription can override it.
     /// Default 250 ms.
     pub settle: Duration,
-    /// Whether objects of any size are stored once, as Payloads, for the agents that support it. Default true.
-    pub shared_payloads: bool,
-    /// Whether the references to them are stored once too, in an [index](fleet_api::index). Default true.
-    pub payload_indexes: bool,
     /// The [retention period](fleet_api::retention) of the Subscriptions that have none. By default, data is deleted at once.
     pub retain_data: Option<String>,
     /// The namespace that holds the Manifests and the revisions that Rollouts can roll back to. Default
@@ -86,8 +82,6 @@ impl Default for Config {
             cluster_init: false,
             multi_cluster_service: false,
             settle: settle::DEFAULT,
-            shared_payloads: true,
-            payload_indexes: true,
             retain_data: None,
             reserved_namespace: fleet_api::names::RESERVED_NAMESPACE.to_owned(),
             profile_namespace: fleet_api::names::SYSTEM_NAMESPACE.to_owned(),

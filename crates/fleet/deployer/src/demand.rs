@@ -5,7 +5,6 @@
 //! therefore requests the demand before it deletes anything. The demand is computed from reads that start after the
 //! request, so it does not depend on the order in which controllers observe changes.
 
-mod paused;
 mod reader;
 
 use std::collections::{BTreeMap, BTreeSet};

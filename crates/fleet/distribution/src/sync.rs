@@ -65,6 +65,11 @@ pub fn deployer_of(cluster: &Value) -> Deployer {
     deployer(mode(cluster).unwrap_or(SyncMode::Pull), app_pusher)
 }
 
+/// Returns whether the deployer of a ManagedCluster supports what Tombolo adds to Clusternet's API.
+pub fn deploys_extensions(cluster: &Value) -> bool {
+    deployer_of(cluster) == Deployer::Hub || ManagedCluster::view(cluster).has_extensions()
+}
+
 /// Returns whether the hub must prune obsolete objects although the agent applies. Clusternet's agent never prunes, and
 /// Tombolo's identifies itself in `status.agentVersion`.
 pub fn hub_prunes(cluster: &Value) -> bool {
@@ -109,7 +114,7 @@ mod tests {
     fn the_hub_prunes_for_clusternet_agents() {
         for (mode, agent, expected) in [
             ("Pull", "v0.18.0", true),
-            ("Pull", "tombolo/0.1.0", false),
+            ("Pull", "tombolo/0.7.0", false),
             ("Pull", "", false),
             ("Dual", "v0.18.0", true),
             ("Push", "v0.18.0", false),

@@ -81,11 +81,9 @@ pub fn split(bundle: &[u8]) -> (&[u8], &str) {
 
 /// Returns whether a cluster's agent has all these [`fingerprints`], or `None` if it is one that does not report them.
 pub fn are_trusted(cluster: &Value, fingerprints: &[String]) -> Option<bool> {
-    let status = ManagedCluster::view(cluster).status();
-    let version = status
-        .agent_version()?
-        .strip_prefix(crate::names::AGENT_VERSION_PREFIX)?;
-    (version != "0.1.0").then(|| fingerprints.iter().all(|it| status.trusted_cas().contains(it)))
+    let view = ManagedCluster::view(cluster);
+    let is_trusted = |it: &String| view.status().trusted_cas().contains(it);
+    view.has_extensions().then(|| fingerprints.iter().all(is_trusted))
 }
 
 #[cfg(test)]

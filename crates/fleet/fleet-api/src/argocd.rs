@@ -4,8 +4,6 @@ use machinery::json::{items, strings};
 use machinery::meta;
 use serde_json::Value;
 
-/// In `ManagedCluster.status.features`: the agent can replace Argo CD.
-pub const FEATURE: &str = "argocd";
 pub const GROUP: &str = "argoproj.io";
 /// The annotation `APPLICATION:GROUP/KIND:NAMESPACE/NAME`.
 pub const TRACKING_ID: &str = "argocd.argoproj.io/tracking-id";

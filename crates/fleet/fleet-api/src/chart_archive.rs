@@ -12,8 +12,6 @@ pub type Archives = BTreeMap<Digest, Arc<[u8]>>;
 
 /// On a Helm Description: the references to its charts' archives, as comma-separated entries.
 pub const CHART_ARCHIVES: &str = "apps.tombolo.io/chart-archives";
-/// The value in `ManagedCluster.status.features` of an agent that fetches a chart's archive from the hub.
-pub const CHART_FEATURE: &str = "chart-archives";
 /// The size limit of an archive. With base64 it still fits in a payload.
 pub const MAX_ARCHIVE_BYTES: usize = 5 << 20;
 

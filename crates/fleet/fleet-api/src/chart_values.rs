@@ -7,9 +7,6 @@ use serde_json::{Value, json};
 
 use crate::secret;
 
-/// In `ManagedCluster.status.features`: the agent can decrypt [`SealedValues`].
-pub const FEATURE: &str = "sealed-values";
-
 #[derive(Debug, Clone, PartialEq)]
 pub struct SealedValues {
     /// The values as they would be without those from Secrets. Only for display.

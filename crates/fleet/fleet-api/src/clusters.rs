@@ -29,14 +29,31 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-impl<'a> ManagedClusterView<'a> {
-    /// Returns its agent's version. All releases before 0.5.0 report 0.1.0, so their features tell them apart.
-    pub fn agent_release(self) -> &'a str {
-        match self.status().agent_version().unwrap_or_default() {
-            "tombolo/0.1.0" if self.has_feature(crate::run::FEATURE) => "tombolo/0.4.0",
-            "tombolo/0.1.0" => "tombolo/<0.4.0",
-            version => version,
-        }
+/// The major and minor version of the previous release, whose agents are the oldest that the hub delivers to.
+const OLDEST_AGENT: (u64, u64) = (0, 6);
+
+/// Why a cluster with an [outdated agent](ManagedClusterView::has_outdated_agent) keeps the content that it has.
+pub const OUTDATED_AGENT: &str = "the cluster's agent is more than one release older than the hub";
+
+fn major_and_minor(version: &str) -> Option<(u64, u64)> {
+    let mut numbers = version.split('.').map(|it| it.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
+}
+
+impl ManagedClusterView<'_> {
+    /// Returns whether the agent is Tombolo's, and older than the previous release. It might misread any new content.
+    pub fn has_outdated_agent(self) -> bool {
+        let version = self.status().agent_version().unwrap_or_default();
+        version
+            .strip_prefix(crate::names::AGENT_VERSION_PREFIX)
+            .and_then(major_and_minor)
+            .is_some_and(|it| it < OLDEST_AGENT)
+    }
+
+    /// Returns whether the agent supports all that Tombolo adds to Clusternet's API, such as payloads, pauses and steps. That
+    /// takes a supported Tombolo agent, connected to Tombolo's hub.
+    pub fn has_extensions(self) -> bool {
+        self.has_feature(crate::proxies::DEMAND_FEATURE) && !self.has_outdated_agent()
     }
 
     /// Returns whether the agent announces a feature in `status.features`.
@@ -185,6 +202,33 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn agents_of_this_release_and_the_previous_one_are_supported() {
+        let (major, minor) = major_and_minor(env!("CARGO_PKG_VERSION")).unwrap();
+        assert_eq!(OLDEST_AGENT, (major, minor - 1), "raise it with the version");
+        let tombolo = |major: u64, minor: u64, rest: &str| json!(format!("tombolo/{major}.{minor}.{rest}"));
+        for (version, feature, is_outdated, has_extensions) in [
+            (tombolo(major, minor, "0"), "demand", false, true),
+            (tombolo(major, minor - 1, "0"), "demand", false, true),
+            (tombolo(major, minor + 10, "0-rc.1"), "demand", false, true),
+            (tombolo(major + 1, 0, "0"), "demand", false, true),
+            (tombolo(major, minor - 2, "9"), "demand", true, false),
+            (tombolo(0, 1, "0"), "", true, false),
+            // Under Clusternet's hub.
+            (tombolo(major, minor, "0"), "", false, false),
+            (json!("v0.1.0"), "", false, false),
+            (json!(null), "", false, false),
+        ] {
+            let cluster = json!({"status": {"agentVersion": version, "features": [feature]}});
+            let view = ManagedCluster::view(&cluster);
+            assert_eq!(
+                (view.has_outdated_agent(), view.has_extensions()),
+                (is_outdated, has_extensions),
+                "{cluster}"
+            );
+        }
+    }
 
     #[test]
     fn only_a_cluster_that_is_not_ready_is_fenced() {

@@ -12,8 +12,6 @@ use serde_json::{Value, json};
 
 use crate::feed::Feed;
 
-/// In `ManagedCluster.status.features`: the agent keeps the objects of a [`Drop`].
-pub const FEATURE: &str = "waiting-drops";
 /// On a Subscription: its [`Changes`].
 pub const CHANGES: &str = "apps.tombolo.io/changes";
 /// On a Subscription: a list of [`Drop`]s.

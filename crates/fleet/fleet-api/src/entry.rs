@@ -18,13 +18,6 @@ use crate::apps::Description;
 use crate::feed::Feed;
 use crate::payloads::{GROUP, VERSION};
 
-/// The value in `ManagedCluster.status.features` of an agent that supports [`Reference`]s.
-pub const PAYLOAD_REFERENCES: &str = "payload-references";
-
-/// The same for an agent that fetches a Description's payloads in one request and keeps them, so that an object of any
-/// size may be a [`Reference`].
-pub const SHARED_PAYLOADS: &str = "shared-payloads";
-
 /// Kind of a [`Reference`].
 const REFERENCE: &str = "PayloadReference";
 /// Kind of a [`Sealed`].

@@ -4,7 +4,7 @@
 //! into the plain form, which is the only one that rendering and applying know.
 //!
 //! That first entry is a [`Reference`] with a digest that no payload has. So a reader that knows no indexes sees an object whose
-//! payload is missing, and an agent of an earlier release then deletes nothing.
+//! payload is missing, and then deletes nothing.
 
 use serde_json::{Map, Value, json};
 
@@ -14,8 +14,6 @@ use crate::feed::Feed;
 use crate::payloads::PAYLOADS;
 use crate::secret;
 
-/// The value in `ManagedCluster.status.features` of an agent that supports indexes.
-pub const FEATURE: &str = "payload-indexes";
 const KIND: &str = "PayloadIndex";
 /// How the JSON of every index starts.
 const PREFIX: &[u8] = br#"{"apiVersion":"apps.tombolo.io/v1alpha1","entries":["#;

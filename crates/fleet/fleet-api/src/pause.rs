@@ -17,8 +17,6 @@ pub const CLUSTER: &str = "clusters.tombolo.io/paused";
 const SUBSCRIPTION_PREFIX: &str = "paused.apps.tombolo.io/";
 /// On a Description, set by the controllers: the comma-separated [IDs](Pause::id) of the pauses in effect.
 pub const IN_EFFECT: &str = "apps.tombolo.io/pauses";
-/// In `ManagedCluster.status.features`, and a parameter of a request for the demand: the agent honours pauses.
-pub const FEATURE: &str = "pause";
 
 /// The number of pending changes that a Description lists, and the bytes of each.
 const MAX_CHANGES: usize = 50;

@@ -12,8 +12,6 @@ use serde_json::Value;
 use crate::entry::Digest;
 use crate::feed::Feed;
 
-/// In `ManagedCluster.status.features`: the agent carries out a [`Request`].
-pub const FEATURE: &str = "pre-pull";
 /// On a Description: a [`Request`] as JSON.
 pub const REQUEST: &str = "apps.tombolo.io/pre-pull-request";
 /// On the pods and Secrets that a deployer creates in a member for a request: its cluster namespace.

@@ -29,7 +29,7 @@ const MAX_PROBLEMS: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct ProblemReport {
-    /// The version of the agent that wrote this. After a downgrade it differs from `status.agentVersion`, and the report is stale.
+    /// The version of the agent that wrote this. If it differs from `status.agentVersion`, the report is stale.
     pub agent_version: String,
     /// At most 100 problems.
     pub problems: Vec<ReportedProblem>,

@@ -6,16 +6,10 @@ pub const GROUP: &str = "proxies.clusternet.io";
 pub const VERSION: &str = "v1alpha1";
 /// The discovery name of the subresource from which a member fetches its Descriptions' payloads.
 pub const PAYLOADS: &str = "sockets/payloads";
-/// A discovery entry without a route of its own: [`PAYLOADS`] serves several payloads in one response.
-pub const PAYLOAD_BATCHES: &str = "sockets/payloadbatches";
-/// The same for serving [indexes](crate::index).
-pub const PAYLOAD_INDEXES: &str = "sockets/payloadindexes";
 /// The subresource that lists the objects that the hub's Subscriptions still require in a member.
 pub const DEMAND: &str = "sockets/demand";
-/// In `ManagedCluster.status.features`: the agent reads [`DEMAND`] before it deletes anything.
+/// In `ManagedCluster.status.features`: the agent is Tombolo's, and so is its hub, which serves [`DEMAND`].
 pub const DEMAND_FEATURE: &str = "demand";
-/// In `ManagedCluster.status.features`: the agent detects a dead connection to its API server even if nothing is sent on it.
-pub const KEEPALIVE_FEATURE: &str = "keepalive";
 /// In `ManagedCluster.status.features`: the agent uses the longer intervals of a metered link.
 pub const METERED_FEATURE: &str = "metered";
 /// `true` or `false` on a ManagedCluster. It overrides the agent's `--metered`.

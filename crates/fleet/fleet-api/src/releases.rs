@@ -24,9 +24,6 @@ pub const SEALED_VALUES: &str = "sealedValues";
 /// The labels with a definition's namespace and name, which Flux gives to the objects of its release.
 pub const FLUX_LABELS: [&str; 2] = ["helm.toolkit.fluxcd.io/namespace", "helm.toolkit.fluxcd.io/name"];
 
-/// In `ManagedCluster.status.features`: the agent runs tests, applies patches, reads values in its cluster, and leaves a
-/// [stopped](Release::is_stopped) release alone.
-pub const FEATURE: &str = "release-options";
 /// In the `observedStatus` of a test that has failed: the name of its HelmChart.
 pub const TEST_OF: &str = "apps.tombolo.io/test-of";
 
@@ -132,7 +129,7 @@ pub fn is_stopped(object: &Value) -> bool {
     Release::of(object).is_some_and(|it| it.is_stopped())
 }
 
-/// Returns what a HelmChart with these values needs [`FEATURE`] for. An agent without it would ignore that.
+/// Returns what a HelmChart with these values needs that Clusternet's agent would ignore.
 pub fn needed_feature(chart: &Value, values: &str) -> Option<&'static str> {
     let options = HelmChart::view(chart).spec().options();
     [

@@ -14,8 +14,6 @@ use crate::clusters::{ManagedCluster, RetainedData};
 use crate::feed::{Feed, obsolete};
 use crate::resolver::Resolver;
 
-/// In `ManagedCluster.status.features`: the agent retains data.
-pub const FEATURE: &str = "retain-data";
 /// On a Source or Subscription: how long data that would be deleted stays, such as `7d`. `0` turns that off.
 pub const PERIOD: &str = "apps.tombolo.io/retain-data";
 /// On a Subscription, set by its Source: the Source's [`PERIOD`].

@@ -10,7 +10,7 @@ use serde_json::Value;
 pub const STEP: &str = "apps.tombolo.io/step";
 /// On a `before` or `after` Job: `true` if it does not run again in a cluster in which it has completed.
 pub const RUN_ONCE: &str = "apps.tombolo.io/run-once";
-/// On the Descriptions and HelmReleases of an application that needs [`STEPS_FEATURE`], set by the controllers: `true`.
+/// On the Descriptions and HelmReleases of an application whose order has more than `before` and `after` Jobs, set by the controllers: `true`.
 pub const ORDERED: &str = "apps.tombolo.io/ordered";
 /// On a Job: [`When`] it runs. The deployer copies it into the Job's `observedStatus`, or sets it to [`SKIPPED`] there.
 /// Any other object or HelmChart may have `before`.
@@ -29,10 +29,6 @@ pub const RESULT_UNKNOWN: &str = "apps.tombolo.io/result-unknown";
 pub const SKIPPED: &str = "skipped";
 /// The attempt in the [`RUN_ID`] of a rollback.
 pub const ROLLBACK: &str = "rollback";
-/// The value in `ManagedCluster.status.features` of an agent that supports `before` and `after` Jobs.
-pub const FEATURE: &str = "run-jobs";
-/// The same for all other [`Marks`], and for releases in the order.
-pub const STEPS_FEATURE: &str = "steps";
 /// The reason of a Description's `Applied` condition while a step waits for a Job.
 pub const WAITING_FOR_JOB: &str = "WaitingForJob";
 /// The same while it waits for anything else.

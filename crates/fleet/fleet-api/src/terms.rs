@@ -3,8 +3,6 @@
 use machinery::meta;
 use serde_json::Value;
 
-/// In `ManagedCluster.status.features`: the agent can deliver the applications of a root.
-pub const FEATURE: &str = "roots";
 /// The tool that must be stopped, as in `Source.spec.format`.
 pub const REPLACES: &str = "apps.tombolo.io/replaces";
 /// Who applies and deletes the manifests, as `NAMESPACE/NAME`.

@@ -241,7 +241,7 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<(
                     "Agent",
                     format!(
                         "{} ({} mode)",
-                        view.agent_release(),
+                        view.status().agent_version().unwrap_or_default(),
                         view.spec().sync_mode().as_str()
                     )
                     .into(),

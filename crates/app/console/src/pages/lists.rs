@@ -88,7 +88,9 @@ pub(super) async fn clusters(source: &Arc<Source>, location: &Location) -> Resul
                     .map_or("".into(), |it| Health::Warning.status(it.to_string()).into()),
                 version.into(),
                 fleet_api::clusters::ManagedCluster::view(object)
-                    .agent_release()
+                    .status()
+                    .agent_version()
+                    .unwrap_or_default()
                     .into(),
                 time(reported.last_observed_time()),
             ],

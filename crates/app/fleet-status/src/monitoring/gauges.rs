@@ -196,7 +196,13 @@ fn add_clusters(gauges: &mut Gauges, snapshot: &Snapshot, credentials: &[Arc<Val
                 id[1],
                 (
                     "version",
-                    &format!("{:.64}", ManagedCluster::view(cluster).agent_release()),
+                    &format!(
+                        "{:.64}",
+                        ManagedCluster::view(cluster)
+                            .status()
+                            .agent_version()
+                            .unwrap_or_default()
+                    ),
                 ),
             ],
             1,

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use distribution::sync;
 use fleet_api::annotations::HOLD_ORPHANS;
-use fleet_api::clusters::{ClusterRegistrationRequest, ManagedCluster, is_cordoned, is_removed};
-use fleet_api::proxies::DEMAND_FEATURE;
+use fleet_api::clusters::{
+    ClusterRegistrationRequest, ManagedCluster, OUTDATED_AGENT, is_cordoned, is_removed,
+};
 use fleet_api::reasons;
 use jiff::Timestamp;
 use machinery::meta;
@@ -119,21 +119,46 @@ pub(super) fn check_members(
     }
 }
 
+/// Reports the clusters whose agent is too old, in place of the Subscriptions and Teams that wait only for them.
+pub(super) fn check_agents(members: &Members<'_>, problems: &mut Vec<Problem>) {
+    let mut group = Group::default();
+    for cluster in members.values() {
+        let view = ManagedCluster::view(cluster);
+        if view.has_outdated_agent() {
+            let version = fleet_client::sanitize(view.status().agent_version().unwrap_or_default());
+            let message = format!("{version} is too old for this hub; nothing is delivered or deleted there");
+            group.add(cluster, meta::name(cluster), &message, None);
+        }
+    }
+    let summary = (
+        "cluster has an unsupported agent",
+        "clusters have unsupported agents",
+    );
+    let Some(mut problem) =
+        group.into_problem(Severity::Error, "AgentUnsupported", "ManagedCluster", summary)
+    else {
+        return;
+    };
+    problem.hint(
+        "Upgrade the agent's Helm chart, or apply this in the member, with the flags of its first join",
+        "tombolo join --image IMAGE".to_owned(),
+    );
+    let is_effect = |it: &Problem| {
+        matches!(it.reason, "NotAvailable" | "NotApplied" | "TeamNotReady")
+            && !it.causes.is_empty()
+            && it.causes.iter().all(|it| it.contains(OUTDATED_AGENT))
+    };
+    problems.retain(|it| !is_effect(it));
+    problems.insert(0, problem);
+}
+
 /// Warns about running clusters that need attention.
 pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>) {
-    let [mut cordoned, mut holding, mut outdated, mut tls] = <[Group; 4]>::default();
+    let [mut cordoned, mut holding, mut tls] = <[Group; 3]>::default();
     for cluster in members.values() {
         let name = meta::name(cluster);
         if let Some(problem) = ManagedCluster::view(cluster).status().tls_problem() {
             tls.add(cluster, name, &fleet_client::sanitize(problem), None);
-        }
-        // Clusternet's agent announces no features.
-        let features = ManagedCluster::view(cluster).status().features();
-        if !features.is_empty()
-            && !features.contains(DEMAND_FEATURE)
-            && sync::deployer_of(cluster) != sync::Deployer::Hub
-        {
-            outdated.add(cluster, name, "it ignores Helm drift and `keep` on Subscriptions and charts, and may recreate objects that move; upgrade it", None);
         }
         if is_cordoned(cluster) {
             cordoned.add(
@@ -152,8 +177,6 @@ pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
             holding.add(cluster, name, reason, None);
         }
     }
-    let summary = ("cluster has an outdated agent", "clusters have outdated agents");
-    problems.extend(outdated.into_problem(Severity::Warning, "AgentOutdated", "ManagedCluster", summary));
     let summary = (
         "agent has TLS flags or certificates that need attention",
         "agents have TLS flags or certificates that need attention",

@@ -18,7 +18,6 @@ mod sources;
 mod subscriptions;
 mod teams;
 mod triage;
-mod unconfined;
 
 #[cfg(test)]
 mod tests;
@@ -141,13 +140,13 @@ pub fn report(snapshot: &Snapshot) -> Report {
     sites::check(snapshot, &covered, &mut problems);
     clusters::check_warnings(&covered, &mut problems);
     teams::check(snapshot, &mut problems);
-    unconfined::check(snapshot, &covered, &mut problems);
     let sources = sources::check(snapshot, &mut problems);
     let subscriptions = subscriptions::check_all(snapshot, &members, &mut problems);
     subscriptions::check_rollouts(snapshot, &mut problems);
     replicas::check(snapshot, &members, &mut problems);
     overrides::check(snapshot, &mut problems);
     retained::check(snapshot, &mut problems);
+    clusters::check_agents(&covered, &mut problems);
     clusters::check_requests(&snapshot.requests, &mut problems);
     let searched = if snapshot.hub.is_search_missing {
         &[]

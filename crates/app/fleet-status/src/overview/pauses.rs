@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleet_api::clusters::ManagedCluster;
-use fleet_api::pause::{self, Pause};
+use fleet_api::pause::Pause;
 use machinery::meta;
 
 use super::clusters::Group;
@@ -66,7 +66,7 @@ pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut V
     }
 }
 
-/// Finds the paused clusters whose agent does not know pauses, such as after a downgrade.
+/// Finds the paused clusters whose agent is Clusternet's, which does not know pauses.
 fn ignored(snapshot: &Snapshot, members: &Members<'_>) -> Option<Problem> {
     let pauses = snapshot
         .subscriptions
@@ -75,7 +75,8 @@ fn ignored(snapshot: &Snapshot, members: &Members<'_>) -> Option<Problem> {
     let (namespaces, mut group) = (BTreeSet::from_iter(pauses.map(|it| it.0)), Group::default());
     for cluster in members.values() {
         let is_paused = Pause::of_cluster(cluster).is_some() || namespaces.contains(meta::namespace(cluster));
-        if is_paused && !ManagedCluster::view(cluster).has_feature(pause::FEATURE) {
+        let view = ManagedCluster::view(cluster);
+        if is_paused && !view.has_extensions() && !view.has_outdated_agent() {
             let cause = "its agent does not support pauses, and still updates and repairs, and may delete; upgrade it";
             group.add(cluster, meta::name(cluster), cause, None);
         }

@@ -739,8 +739,28 @@ fn an_outage_or_a_pause_does_not_hide_a_known_failure() {
 }
 
 #[test]
+fn an_outdated_agent_is_one_error_that_hides_no_other() {
+    let outdated = fleet_api::clusters::OUTDATED_AGENT;
+    for (failure, expected) in [
+        (None, &["AgentUnsupported"][..]),
+        (Some("no quota"), &["AgentUnsupported", "NotAvailable"]),
+    ] {
+        let (mut snapshot, mut causes) = (fleet(&["a"]), distribution::status::Causes::default());
+        causes.add(outdated, "a");
+        if let Some(failure) = failure {
+            causes.add(failure, "b");
+        }
+        edit(&mut snapshot, unavailable_because(&causes.to_text(2)));
+        Arc::make_mut(&mut snapshot.clusters.as_mut().unwrap()[0])["status"]["agentVersion"] =
+            json!("tombolo/0.5.0");
+        assert_eq!(reasons(&snapshot), expected);
+        assert!(commands(&snapshot)[0].starts_with("tombolo join"));
+    }
+}
+
+#[test]
 fn a_pause_names_its_user_its_start_and_an_agent_that_ignores_it() {
-    use fleet_api::pause::{CLUSTER, FEATURE, subscription_key};
+    use fleet_api::pause::{CLUSTER, subscription_key};
     let (mut snapshot, pause) = (fleet(&[]), json!({"by": "admin", "since": START}).to_string());
     edit(
         &mut snapshot,
@@ -751,7 +771,7 @@ fn a_pause_names_its_user_its_start_and_an_agent_that_ignores_it() {
     let ignored = &report(&snapshot).problems[0];
     assert_eq!((ignored.reason, ignored.objects.len()), ("PauseIgnored", 2));
     for cluster in snapshot.clusters.as_mut().unwrap() {
-        Arc::make_mut(cluster)["status"]["features"] = json!([FEATURE, fleet_api::proxies::DEMAND_FEATURE]);
+        Arc::make_mut(cluster)["status"]["features"] = json!([fleet_api::proxies::DEMAND_FEATURE]);
     }
     let causes = Vec::from_iter(report(&snapshot).problems.into_iter().flat_map(|it| it.causes));
     assert_eq!(

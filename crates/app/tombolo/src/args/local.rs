@@ -57,9 +57,6 @@ pub(crate) struct UpArgs {
     /// Sign service account tokens with a new key. Tokens signed with earlier keys stay valid.
     #[arg(long)]
     pub(crate) rotate_service_account_key: bool,
-    /// Start although a newer release has written the data directory. What only that release knows may be ignored or deleted.
-    #[arg(long)]
-    pub(crate) allow_downgrade: bool,
     /// Components to leave out, separated by commas, for example to run `tombolo scheduler` elsewhere.
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,
@@ -147,14 +144,6 @@ pub(crate) struct MemberPolicyArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct DeliveryArgs {
-    /// Copy objects into each cluster's Description instead of storing them once, and convert the existing Descriptions.
-    /// Use this before a downgrade to a release before 0.4.0.
-    #[arg(long, env = "TOMBOLO_NO_SHARED_PAYLOADS")]
-    pub(crate) no_shared_payloads: bool,
-    /// List each payload in each cluster's Description instead of a shared index, and convert the existing Descriptions.
-    /// Use this before a downgrade to 0.4.0.
-    #[arg(long, env = "TOMBOLO_NO_PAYLOAD_INDEXES")]
-    pub(crate) no_payload_indexes: bool,
     /// Keep claims and volumes that would be deleted for this long, such as 7d, unless a Source or Subscription has the
     /// annotation apps.tombolo.io/retain-data [default: 0, and 7d in the demo].
     #[arg(long, value_name = "DURATION", env = "TOMBOLO_RETAIN_DATA", value_parser = retention_period)]

@@ -110,9 +110,9 @@ fn released_revisions_copies_attachments_and_payloads_open_and_nothing_is_delete
     let before = [job(Value::is_object), claim()];
     eventually(
         &up,
-        "get mcls -A -o jsonpath={..features}",
+        "get mcls -A -o jsonpath={..agentVersion}",
         0,
-        &[fleet_api::retention::FEATURE],
+        &[&format!("tombolo/{0} tombolo/{0}", env!("CARGO_PKG_VERSION"))],
     );
     eventually(&up, "status", 0, &["2/2 ready", "3/3 available"]);
     await_history(&up, "large", &[1, 2]);

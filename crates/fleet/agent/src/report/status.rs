@@ -154,7 +154,7 @@ mod tests {
             },
             cidrs: &cidrs,
             usage: &usage,
-            features: &["payload-references"],
+            features: &["demand"],
             encryption_key: Some("key".to_owned()),
             conditions: &[],
         };

@@ -92,8 +92,7 @@ pub(super) fn verdict(pods: &[Value]) -> Verdict {
         return Verdict::Pending("its Job has no pod".to_owned());
     };
     let ended = &own(&pod["status"]["containerStatuses"])["state"]["terminated"];
-    // Releases before 0.5.0 have no check.
-    if ended["exitCode"] == 0 || text(&ended["message"]).contains("unexpected argument '--check'") {
+    if ended["exitCode"] == 0 {
         Verdict::Passed
     } else if ended.is_object() {
         Verdict::Failed(cause(pod))
@@ -274,10 +273,6 @@ mod tests {
         let exit = |code: u8, message: &str| json!({"terminated": {"exitCode": code, "reason": "Error", "message": message}});
         for (state, expected) in [
             (exit(0, ""), Verdict::Passed),
-            (
-                exit(2, "error: unexpected argument '--check' found\n\nUsage:"),
-                Verdict::Passed,
-            ),
             (
                 exit(2, "error: unexpected argument '--metered' found\n\nUsage:"),
                 Verdict::Failed("unexpected argument '--metered' found".into()),

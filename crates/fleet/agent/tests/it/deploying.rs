@@ -665,9 +665,6 @@ async fn rapid_edits_leave_nothing_behind() {
 #[tokio::test(start_paused = true)]
 async fn fetches_referenced_objects_from_the_hub() {
     let (fixture, agent) = Fixture::joined().await;
-    fixture
-        .await_cluster(|it| it["status"]["features"] == json!(["payload-references"]))
-        .await;
     let reference = |object: &Value| {
         let text = object.to_string();
         let digest = Digest::from_bytes(text.as_bytes());

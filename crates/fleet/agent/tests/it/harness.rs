@@ -1,6 +1,7 @@
 //! A test fixture with a hub and a member API server and an agent between them. Tests play all other components.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -74,7 +75,7 @@ impl Agent {
 /// Payloads by digest.
 pub(crate) type Payloads = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// A fake of `sockets/ID/payloads/DIGEST`, as a hub that has no batches serves it.
+/// A fake of `sockets/ID/payloads`, for one payload at a time.
 struct PayloadServer(Payloads);
 
 impl GroupHandler for PayloadServer {
@@ -99,11 +100,14 @@ impl GroupHandler for PayloadServer {
         request: Request<kube_http::Body>,
     ) -> BoxFuture<'_, Response<kube_http::Body>> {
         assert_eq!(info.subresource, "payloads");
-        if info.rest.is_empty() {
-            return Box::pin(async { error_response(Reason::BadRequest, "\"\" is not a digest") });
-        }
-        assert_eq!(request.uri().query(), Some("description=app"));
-        let found = self.0.lock().unwrap().get(&info.rest).cloned();
+        let query = request.uri().query().unwrap();
+        let prefix = query.strip_prefix("description=app&digests=").unwrap();
+        let all = self.0.lock().unwrap();
+        let found = all.iter().find(|it| it.0.contains(prefix)).map(|(_, payload)| {
+            let mut line = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            line.write_all(&[payload.as_slice(), b"\n"].concat()).unwrap();
+            line.finish().unwrap()
+        });
         Box::pin(async move {
             match found {
                 Some(bytes) => Response::new(kube_http::Body::from(bytes)),

@@ -146,7 +146,7 @@ impl Rollback<'_> {
             return Ok(());
         }
         if !has_consent && !lost.is_empty() {
-            self.warn_of_earlier_agents().await;
+            self.warn_of_clusternet_agents().await;
             for feed in std::mem::take(&mut lost) {
                 let name = data_loss::describe(&feed);
                 self.hub.warn(&format!(
@@ -167,7 +167,7 @@ impl Rollback<'_> {
         )))
     }
 
-    async fn warn_of_earlier_agents(&self) {
+    async fn warn_of_clusternet_agents(&self) {
         let listed = self
             .hub
             .client
@@ -176,11 +176,12 @@ impl Rollback<'_> {
         let bound = Vec::from_iter(Subscription::view(self.subscription).status().bound_namespaces());
         for cluster in listed.unwrap_or_default().items {
             if bound.contains(&meta::namespace(&cluster))
-                && !distribution::render::retention::is_supported(&cluster)
+                && !distribution::sync::deploys_extensions(&cluster)
+                && !fleet_api::clusters::ManagedCluster::view(&cluster).has_outdated_agent()
             {
                 let name = meta::name(&cluster);
                 self.hub.warn(&format!(
-                    "cluster {name} deletes the data below all the same, because its agent is outdated"
+                    "cluster {name} deletes the data below all the same, because its agent or hub is Clusternet's"
                 ));
             }
         }

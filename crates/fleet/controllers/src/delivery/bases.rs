@@ -62,11 +62,11 @@ impl Delivery {
             }
             let stored = self.stored_descriptions_of(base);
             self.enqueue_pre_pull(base, &stored);
-            let expansions = stored.iter().filter_map(|it| self.plan_expansion(it));
-            let plans = expansions.chain(subscription.map(|it| base::plan_sync(&it, &stored)));
+            let plans = subscription.map(|it| base::plan_sync(&it, &stored)).into_iter();
             let plans = plans.chain([receivers::plan(&waiting.progress, &stored)]);
             let plan = distribution::Plan::from_iter(plans.flat_map(|it| it.actions));
             if plan.has_writes()
+                && !base::is_frozen(&self.clusters_of(&key.namespace))
                 && self
                     .execute(base, reasons::FAILED_SYNCING_DESCRIPTION, plan)
                     .await
@@ -278,8 +278,7 @@ impl Delivery {
     pub(super) fn packing<'a>(&'a self, cache: Option<&'a RenderCache>) -> Packing<'a> {
         Packing {
             stored: None,
-            shares_payloads: self.shared_payloads,
-            uses_indexes: self.uses_indexes,
+            shares_payloads: true,
             is_read: None,
             revision: None,
             cache,

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use distribution::ordering::receivers::{self, Charts, InCluster, Stage};
 use distribution::render::drops::Returned;
 use distribution::rows::DescriptionRow;
-use distribution::sync::{Deployer, deployer_of};
+use distribution::sync::deploys_extensions;
 use distribution::{Feed, rollout};
 use fleet_api::apps::{Description, SUBSCRIPTIONS};
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::data::may_hold_data;
 use fleet_api::drops::{self, Drop, Progress, Receiver};
 use fleet_api::labels;
@@ -39,8 +38,7 @@ impl Delivery {
         else {
             return waiting;
         };
-        let is_supported = deployer_of(&cluster) == Deployer::Hub
-            || ManagedCluster::view(&cluster).has_feature(drops::FEATURE);
+        let is_supported = deploys_extensions(&cluster);
         for drop in &all {
             let stages = Vec::from_iter(
                 drop.receivers
@@ -49,7 +47,7 @@ impl Delivery {
             );
             let charts = Charts::new(drop, &stages, |it| self.has_charts(it, subscription));
             let wait = receivers::wait(drop, &stages, charts);
-            // An earlier agent keeps only what its Descriptions list.
+            // Clusternet's agent keeps only what its Descriptions list.
             if let Some(wait) = wait
                 .as_ref()
                 .filter(|_| !is_supported || stages.contains(&Stage::GoneBack))

@@ -22,11 +22,13 @@ use crate::index::IndexKey;
 /// Returns all that rendering reads of a ManagedCluster.
 pub(super) fn of_cluster(cluster: &Value) -> impl Hash + PartialEq + use<'_> {
     let status = ManagedCluster::view(cluster).status();
+    let is_outdated = ManagedCluster::view(cluster).has_outdated_agent();
     let deployer = std::mem::discriminant(&distribution::sync::deployer_of(cluster));
     (
         (
             &cluster["metadata"]["labels"],
             status.features().json(),
+            is_outdated.then(|| meta::is_deleting(cluster)),
             status.served_apis().json(),
         ),
         (
@@ -77,14 +79,7 @@ impl Delivery {
         let tenancy = self.tenancy();
         let health_checks = meta::annotation(subscription, HEALTH_CHECKS);
         let metadata = ["uid", "generation", "labels", "finalizers"].map(|it| &base["metadata"][it]);
-        (
-            env!("CARGO_PKG_VERSION"),
-            self.shared_payloads,
-            self.uses_indexes,
-            &self.custom_kinds,
-            tenancy,
-        )
-            .hash(&mut transcript);
+        (env!("CARGO_PKG_VERSION"), &self.custom_kinds, tenancy).hash(&mut transcript);
         (
             meta::uid(subscription),
             health_checks,

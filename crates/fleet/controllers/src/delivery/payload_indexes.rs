@@ -4,15 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
-use distribution::render::index::{is_allowed, plan_expansion};
 use fleet_api::entry::Digest;
 use fleet_api::index::{self, Index};
 use fleet_api::payloads::{self, NAMESPACE};
 use k8s_client::Cache;
-use machinery::meta;
 use serde_json::Value;
-
-use super::Delivery;
 
 /// The indexes in use. Each is known before its Payload's watch event, and after that Payload is deleted by mistake.
 pub(super) struct PayloadIndexes {
@@ -54,14 +50,5 @@ impl PayloadIndexes {
 
     pub(super) fn retain(&self, is_needed: impl Fn(&Digest) -> bool) {
         self.known.locked().retain(|digest, _| is_needed(digest));
-    }
-}
-
-impl Delivery {
-    /// Plans the return to the plain form, if indexes are disabled or the cluster's agent was downgraded.
-    pub(super) fn plan_expansion(&self, stored: &Value) -> Option<distribution::Plan> {
-        let index = self.payload_indexes.of(stored)?;
-        let cluster = self.clusters_of(meta::namespace(stored)).into_iter().next()?;
-        (!is_allowed(&cluster, &self.packing(None))).then(|| plan_expansion(stored, &index))
     }
 }

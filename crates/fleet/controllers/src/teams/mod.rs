@@ -127,6 +127,14 @@ fn set_up_team(description: &Value) -> Vec<String> {
 
 /// Returns whether a change of a ManagedCluster is more than a heartbeat.
 fn affects_teams(change: &Change) -> bool {
-    let inputs = |it| (meta::labels(it), meta::is_deleting(it), teams::is_supported(it));
+    let is_outdated = |it| clusters::ManagedCluster::view(it).has_outdated_agent();
+    let inputs = |it| {
+        (
+            meta::labels(it),
+            meta::is_deleting(it),
+            teams::is_supported(it),
+            is_outdated(it),
+        )
+    };
     change.old.as_deref().map(inputs) != change.new.as_deref().map(inputs)
 }

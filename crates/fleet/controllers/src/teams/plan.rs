@@ -7,6 +7,7 @@ use std::time::Duration;
 use distribution::status::Causes;
 use distribution::{Action, Next, Plan};
 use fleet_api::apps::Subscription;
+use fleet_api::clusters::{ManagedCluster, OUTDATED_AGENT};
 use fleet_api::teams::{self, Bounds, Team};
 use fleet_api::{apps, kubernetes, reasons};
 use jiff::Timestamp;
@@ -191,6 +192,15 @@ fn set_up(
         let mut description = template.clone();
         meta::set_text(&mut description, "namespace", meta::namespace(cluster));
         let current = existing.get(&key(&description));
+        if ManagedCluster::view(cluster).has_outdated_agent() {
+            pending.add(OUTDATED_AGENT, meta::name(cluster));
+            // With only its key, the Description that the cluster has is neither changed nor deleted.
+            let [kind, namespace, name] = key(&description);
+            desired.extend(
+                current.map(|_| json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}})),
+            );
+            continue;
+        }
         let current = current.filter(|it| it["spec"] == description["spec"] && !meta::is_deleting(it));
         match distribution::status::unapplied(current.copied().unwrap_or(&description)) {
             Some(cause) => pending.add(&cause, meta::name(cluster)),
@@ -281,12 +291,14 @@ mod tests {
             let clusters = [
                 ("own", "shop", "teams"),
                 ("old", "shop", "demand"),
+                ("outdated", "shop", "teams"),
                 ("foreign", "other", "teams"),
             ];
             let clusters = clusters.map(|(name, team, feature)| {
+                let version = (name == "outdated").then_some("tombolo/0.5.0");
                 Arc::new(json!({
                     "metadata": {"namespace": name, "name": name, "labels": {"team": team}},
-                    "spec": {"clusterId": name}, "status": {"features": [feature]},
+                    "spec": {"clusterId": name}, "status": {"features": [feature], "agentVersion": version},
                 }))
             });
             let (namespaces, existing): (Vec<_>, Vec<_>) = self
@@ -343,13 +355,24 @@ mod tests {
         let status = &hub.team.unwrap()["status"];
         assert_eq!(
             (&status["namespaces"], &status["clusters"]),
-            (&json!(["shop"]), &json!("0/2"))
+            (&json!(["shop"]), &json!("0/3"))
         );
         let message = status["conditions"][0]["message"].as_str().unwrap();
         assert!(
             message.contains("\"taken\" belongs to Team \"other\"") && message.contains("--teams` (old)"),
             "{message}"
         );
+    }
+
+    #[test]
+    fn the_setup_of_a_cluster_with_an_outdated_agent_stays_as_it_is() {
+        let mut hub = Hub::new();
+        let own = hub.objects.iter().find(|it| it["kind"] == "Description");
+        let mut stored = Value::clone(own.unwrap());
+        meta::set_text(&mut stored, "namespace", "outdated");
+        hub.objects.push(Arc::new(stored.clone()));
+        hub.edit("namespaces", json!(["shop", "more"]));
+        assert!(hub.objects.iter().any(|it| **it == stored));
     }
 
     /// A rule without `resourceNames` would allow every cluster.

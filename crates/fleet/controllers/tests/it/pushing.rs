@@ -584,7 +584,7 @@ async fn nothing_is_deleted_while_a_part_of_the_demand_is_forbidden() {
 
 #[tokio::test(start_paused = true)]
 async fn the_hub_prunes_for_an_agent_that_does_not() {
-    for (agent, prunes) in [("v0.18.0", true), ("tombolo/0.1.0", false)] {
+    for (agent, prunes) in [("v0.18.0", true), ("tombolo/0.7.0", false)] {
         let fixture = Fixture::start("Pull", json!(true)).await;
         let report = json!({"agentVersion": agent});
         let managed = &clusters::MANAGED_CLUSTERS;

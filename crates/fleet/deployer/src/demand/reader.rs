@@ -44,24 +44,6 @@ impl Reader {
         }
     }
 
-    /// Checks that an agent which does not know pauses may have the demand of its ManagedCluster.
-    ///
-    /// # Errors
-    /// If a pause must keep it from deleting, or the hub cannot tell.
-    pub async fn ensure_unpaused(&self, cluster: &Value) -> Result<(), String> {
-        let namespace = Some(meta::namespace(cluster));
-        // The caller's cached copy lacks the annotations.
-        let members = self.list(&clusters::MANAGED_CLUSTERS, namespace).await?;
-        let descriptions = self.list(&apps::DESCRIPTIONS, namespace).await?;
-        if members
-            .iter()
-            .any(|it| super::paused::holds_deletions(it, &descriptions))
-        {
-            return Err("the cluster is paused, and its agent does not support pauses; resume it or upgrade the agent".to_owned());
-        }
-        Ok(())
-    }
-
     async fn list(&self, resource: &ApiResource, namespace: Option<&str>) -> Result<Vec<Value>, String> {
         let options = ListOptions {
             omit: apps::available_details(resource),

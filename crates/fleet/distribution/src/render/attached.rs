@@ -6,7 +6,6 @@ use std::sync::Arc;
 use fleet_api::apps::Manifest;
 use fleet_api::attachments;
 use fleet_api::chart_archive;
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::Digest;
 use fleet_api::resolver;
 use fleet_api::roots::Terms;
@@ -121,11 +120,7 @@ impl<'a> Attached<'a> {
         digest: &Digest,
         cluster: Option<&Value>,
     ) -> Result<Arc<RenderedObject>, String> {
-        let is_supported = |it: &Value| {
-            sync::deployer_of(it) == sync::Deployer::Hub
-                || ManagedCluster::view(it).has_feature(chart_archive::CHART_FEATURE)
-        };
-        if !cluster.is_some_and(is_supported) {
+        if !cluster.is_some_and(sync::deploys_extensions) {
             return Err(format!(
                 "{chart}: the cluster's agent does not support a chart without a repository; upgrade it"
             ));

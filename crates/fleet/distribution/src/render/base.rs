@@ -6,6 +6,7 @@ use std::sync::Arc;
 use fleet_api::apps::Description;
 use fleet_api::base_state::{BaseState, Progress};
 use fleet_api::chart_archive;
+use fleet_api::clusters::{ManagedCluster, OUTDATED_AGENT};
 use fleet_api::entry::{Digest, Entry};
 use fleet_api::payloads::Grant;
 use fleet_api::run::RUN_ID;
@@ -175,11 +176,23 @@ fn patch_base(view: &View<'_>, patch: Option<Value>, plan: &mut Plan) {
         .extend(patch.map(|it| Action::patch(&apps::BASES, view.base, it)));
 }
 
+/// Returns whether the Descriptions of a cluster namespace must stay as they are, because its agent is outdated. The removal of
+/// the cluster does not wait for that.
+pub fn is_frozen(clusters: &[Arc<Value>]) -> bool {
+    clusters
+        .iter()
+        .any(|it| ManagedCluster::view(it).has_outdated_agent() && !meta::is_deleting(it))
+}
+
 /// Plans the writes that bring a Base's Descriptions up to date.
 ///
 /// # Errors
 /// Why they cannot be updated now. [`Content::Held`] is not an error.
 fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), String> {
+    if is_frozen(view.overrides.clusters) {
+        plan.next = Next::Blocked(OUTDATED_AGENT.to_owned());
+        return Err(OUTDATED_AGENT.to_owned());
+    }
     let base = view.base;
     let feeds = Feed::all_from_spec(base);
     team::admit(view.tenancy, base, &feeds, view.overrides.clusters)
@@ -305,7 +318,7 @@ fn plan_deletion(view: &View<'_>) -> Plan {
         let waiting = if let Content::Waiting(message) = &view.content {
             Some(message.as_str())
         } else {
-            None
+            is_frozen(view.overrides.clusters).then_some(OUTDATED_AGENT)
         };
         patch_base(view, BaseState::of(view.base).set_blocked(waiting), &mut plan);
         for description in view

@@ -300,7 +300,7 @@ fn stores_payloads_before_referencing_them() {
         });
         creates.collect()
     };
-    set_features(&mut world, json!(["payload-references"]));
+    set_features(&mut world, json!(["demand"]));
     let first = reconcile(&world);
     assert_eq!(kinds(&first), ["Payload", "Payload", "Description"]);
     world.apply(&first);
@@ -319,6 +319,45 @@ fn stores_payloads_before_referencing_them() {
     world.apply(&reconcile(&world));
     assert_eq!(raw(&world.list(&apps::DESCRIPTIONS)[0])[0]["kind"], "ConfigMap");
     assert!(!reconcile(&world).has_writes());
+}
+
+#[test]
+fn an_outdated_agent_keeps_its_last_content_until_it_is_upgraded() {
+    let set_agent = |world: &mut World, version: &str| {
+        let status = json!({"agentVersion": format!("tombolo/{version}"), "features": ["demand"]});
+        let cluster = json!({"metadata": {"namespace": NAMESPACE, "name": "a"}, "status": status});
+        world.put(&clusters::MANAGED_CLUSTERS, cluster);
+    };
+    for change in ["first delivery", "edit", "deletion"] {
+        let mut world = World::default();
+        for name in ["a", "b"] {
+            add_manifest(&mut world, "ConfigMap", name);
+        }
+        set_base(&mut world, &[feed("ConfigMap", "a")]);
+        if change != "first delivery" {
+            world.apply(&reconcile(&world));
+        }
+        let before = world.list(&apps::DESCRIPTIONS);
+        set_agent(&mut world, "0.5.0");
+        set_base(&mut world, &[feed("ConfigMap", "b")]);
+        if change == "deletion" {
+            let mut base = Value::clone(&world.list(&apps::BASES)[0]);
+            meta::set_text(&mut base, "deletionTimestamp", "2026-01-01T00:00:00Z");
+            world.put(&apps::BASES, base);
+        }
+        world.apply(&reconcile(&world));
+        assert_eq!(world.list(&apps::DESCRIPTIONS), before, "{change}");
+        let bases = world.list(&apps::BASES);
+        assert_eq!(
+            BaseState::of(&bases[0]).blocked(),
+            Some(OUTDATED_AGENT),
+            "{change}"
+        );
+
+        set_agent(&mut world, env!("CARGO_PKG_VERSION"));
+        world.apply(&reconcile(&world));
+        assert_ne!(world.list(&apps::DESCRIPTIONS), before, "{change}");
+    }
 }
 
 #[test]

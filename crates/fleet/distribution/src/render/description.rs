@@ -8,7 +8,6 @@ use fleet_api::apps::Description;
 use fleet_api::apps::Manifest;
 use fleet_api::chart_archive;
 use fleet_api::chart_values::SealedValues;
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::payloads::Grant;
 use fleet_api::releases::{self, SEALED_VALUES, VALUES};
 use fleet_api::run::{Marks, ORDERED};
@@ -233,12 +232,8 @@ impl Rendered {
                         .map_err(RenderError::Attachment)?,
                 );
             }
-            let is_supported = |it: &Value| {
-                sync::deployer_of(it) == sync::Deployer::Hub
-                    || ManagedCluster::view(it).has_feature(releases::FEATURE)
-            };
-            if let Some(what) =
-                releases::needed_feature(&chart, &values).filter(|_| !cluster(view).is_some_and(is_supported))
+            if let Some(what) = releases::needed_feature(&chart, &values)
+                .filter(|_| !cluster(view).is_some_and(sync::deploys_extensions))
             {
                 return Err(RenderError::Terms(format!(
                     "{feed}: the cluster's agent does not support {what}; upgrade it"

@@ -1,24 +1,14 @@
-//! Moves the references that clusters share into an [index], and back.
+//! Moves the references that clusters share into an [index].
 
 use std::sync::Arc;
 
-use fleet_api::apps::{DESCRIPTIONS, Description};
-use fleet_api::clusters::ManagedCluster;
-use fleet_api::index::{self, Index};
-use machinery::meta;
-use serde_json::{Value, json};
+use fleet_api::apps::Description;
+use fleet_api::index;
+use serde_json::Value;
 
 use super::object::RenderedObject;
 use super::pack::{Item, MIN_SAVED_BYTES, Packing, length, missing_chunks};
 use crate::overrides::Applied;
-use crate::{Action, Plan};
-
-/// Returns whether a cluster's Descriptions may be indexed.
-pub fn is_allowed(cluster: &Value, packing: &Packing<'_>) -> bool {
-    packing.shares_payloads
-        && packing.uses_indexes
-        && ManagedCluster::view(cluster).has_feature(index::FEATURE)
-}
 
 /// Whether an entry belongs in the index. What may differ between clusters does not, and neither does what guards data, which
 /// must be known even if the index is lost.
@@ -69,14 +59,6 @@ pub(super) fn pack(
         .map(|it| it.0.clone());
     let entries = std::iter::once(index::to_entry(&payload.digest, payload.json.len())).chain(own);
     Some((entries.collect(), missing_chunks(&payload, is_stored)))
-}
-
-/// Stores an indexed Description in the plain form. That changes no object, so it does not wait for whatever holds its Base.
-pub fn plan_expansion(description: &Value, index: &Index) -> Plan {
-    let raw = Vec::from_iter(index.entries(description).into_iter().map(|it| it.1));
-    let patch =
-        json!({"metadata": {"resourceVersion": meta::resource_version(description)}, "spec": {"raw": raw}});
-    Plan::from_iter([Action::patch(&DESCRIPTIONS, description, patch)])
 }
 
 /// Makes the spec in a patch of `current`, which has the plain form, keep or set an index.

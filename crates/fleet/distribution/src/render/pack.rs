@@ -4,15 +4,15 @@
 //! An object that makes a Description too large for the hub is left out or keeps its previous content, so that the
 //! other objects are still delivered.
 //!
-//! Only agents that advertise support get references or sealed objects; all others get every object inline. An
+//! Only Tombolo's agents get references or sealed objects; all others get every object inline. An
 //! unchanged entry is reused, so that planning again yields no writes. A Description whose objects are inline gets
-//! [shared payloads](entry::SHARED_PAYLOADS) with its next edit, so that an upgrade rewrites nothing.
+//! shared payloads with its next edit, so that an upgrade rewrites nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Description;
-use fleet_api::chart_values::{self, SealedValues};
+use fleet_api::chart_values::SealedValues;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::{self, Digest, Entry, Sealed};
 use fleet_api::payloads::Grant;
@@ -69,10 +69,8 @@ pub type IsStored<'a> = &'a dyn Fn(&str, &Digest) -> bool;
 pub struct Packing<'a> {
     /// If `None`, payloads cannot be stored and only existing references are reused.
     pub stored: Option<IsStored<'a>>,
-    /// Whether agents that support [shared payloads](entry::SHARED_PAYLOADS) get them.
+    /// Whether objects of any size may be payloads, listed in an [index](fleet_api::index). A preview needs their content.
     pub shares_payloads: bool,
-    /// Whether agents that support [indexes](fleet_api::index) get them.
-    pub uses_indexes: bool,
     /// Returns whether the controllers read more of an object than its outline, so that it must be inline.
     pub is_read: Option<&'a dyn Fn(&Feed) -> bool>,
     pub cache: Option<&'a RenderCache>,
@@ -243,10 +241,7 @@ pub(crate) fn seal_values(
         object: chart.clone(),
         reason: reason.to_owned(),
     };
-    let is_supported = cluster.is_some_and(|it| {
-        sync::deployer_of(it) == sync::Deployer::Hub
-            || ManagedCluster::view(it).has_feature(chart_values::FEATURE)
-    });
+    let is_supported = cluster.is_some_and(sync::deploys_extensions);
     let key = recipient(cluster, seal).map_err(refuse)?.filter(|_| is_supported);
     let key = key.ok_or_else(|| refuse("its agent does not support values from a Secret; upgrade it"))?;
     let metadata = json!({"namespace": chart.namespace, "name": chart.name});
@@ -273,13 +268,13 @@ pub(crate) fn pack(
     current: Option<&Value>,
     packing: &Packing<'_>,
 ) -> Result<Packed, PackError> {
-    let has_feature = |name| cluster.is_some_and(|it| ManagedCluster::view(it).has_feature(name));
+    let references = cluster.is_some_and(|it| ManagedCluster::view(it).has_extensions());
     let current_raw = current.map_or(&[][..], raw_entries);
     let packer = Packer {
         items,
         secrets: seal_secrets(items, cluster, current_raw, packing)?,
         packing,
-        references: has_feature(entry::PAYLOAD_REFERENCES),
+        references,
         existing: (packing.stored.is_none()).then(|| {
             current
                 .into_iter()
@@ -292,7 +287,7 @@ pub(crate) fn pack(
     let saved: usize = saved
         .map(|it| it.object.inline_length() - length(&it.object.reference))
         .sum();
-    let shares = packing.shares_payloads && has_feature(entry::SHARED_PAYLOADS) && saved >= MIN_SAVED_BYTES;
+    let shares = packing.shares_payloads && saved >= MIN_SAVED_BYTES;
     let mut raw = packer.entries(shares);
     // Only shared payloads stand for workloads. Seeing one saves encoding every object.
     let was_shared = items
@@ -325,7 +320,7 @@ pub(crate) fn pack(
         packed.too_large = shrink_to_fit(&mut raw, items, current, rejected_size, is_granted);
         packed.grant = Grant::for_description(&json!({"spec": {"raw": raw}}));
     } else if raw != current_raw
-        && cluster.is_some_and(|it| super::index::is_allowed(it, packing))
+        && packing.shares_payloads
         && let Some((indexed, chunks)) = super::index::pack(items, &raw, packing)
     {
         packed.chunks.extend(chunks);

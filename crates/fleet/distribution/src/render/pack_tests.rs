@@ -34,7 +34,7 @@ fn config_map(name: &str, bytes: usize) -> Item<'static> {
 }
 
 fn supporting_cluster() -> Value {
-    json!({"status": {"features": ["payload-references"]}})
+    json!({"status": {"features": ["demand"]}})
 }
 
 /// Returns `O` for each inline object, `R` for each reference and `S` for each sealed object.
@@ -112,7 +112,7 @@ fn encrypts_secrets_to_the_deployer() {
     };
     let cluster = |key: &str, mode: &str| {
         json!({"spec": {"syncMode": mode}, "status": {"encryptionKey": key, "appPusher": true,
-            "features": ["payload-references"], "lastObservedTime": "2026-01-01T00:00:00Z"}})
+            "features": ["demand"], "lastObservedTime": "2026-01-01T00:00:00Z"}})
     };
     let large = || secret(&"x".repeat(100_000));
     for (case, item, cluster, expected) in [
@@ -413,10 +413,6 @@ fn sharing() -> Packing<'static> {
     }
 }
 
-fn sharing_cluster() -> Value {
-    json!({"status": {"features": ["payload-references", "shared-payloads"]}})
-}
-
 #[test]
 fn shares_each_object_whose_outline_is_all_that_is_read() {
     let object = |api_version: &str, kind: &str, spec: Value| {
@@ -447,14 +443,14 @@ fn shares_each_object_whose_outline_is_all_that_is_read() {
         (config_map("saves too little", 1_000), "O"),
     ] {
         let case = item.object.feed.to_string();
-        let packed = pack(vec![item], Some(&sharing_cluster()), None, &packing).unwrap();
+        let packed = pack(vec![item], Some(&supporting_cluster()), None, &packing).unwrap();
         assert_eq!(
             (shape(&packed).as_str(), packed.grant.is_some()),
             (expected, expected == "R"),
             "{case}"
         );
     }
-    let packed = pack(vec![web()], Some(&sharing_cluster()), None, &packing).unwrap();
+    let packed = pack(vec![web()], Some(&supporting_cluster()), None, &packing).unwrap();
     let outline = Entry::read(&packed.raw[0]).unwrap().into_visible().unwrap();
     assert_eq!(outline["spec"], json!({"replicas": 3}));
     assert_eq!(
@@ -464,19 +460,16 @@ fn shares_each_object_whose_outline_is_all_that_is_read() {
 }
 
 #[test]
-fn converts_with_the_next_edit_and_back_at_once() {
+fn converts_when_the_agent_is_replaced() {
     let mut current = None;
-    for (case, cluster, packing, edition, expected) in [
-        ("an earlier agent", supporting_cluster(), sharing(), 0, "OR"),
-        ("its upgrade", sharing_cluster(), sharing(), 0, "OR"),
-        ("an edit", sharing_cluster(), sharing(), 1, "RR"),
-        ("no edit", sharing_cluster(), sharing(), 1, "RR"),
-        ("the agent's downgrade", supporting_cluster(), sharing(), 1, "OR"),
-        ("another edit", sharing_cluster(), sharing(), 2, "RR"),
-        ("sharing is off", sharing_cluster(), storing(), 2, "OR"),
+    for (case, cluster, edition, expected) in [
+        ("Clusternet's agent", json!({}), 0, "OO"),
+        ("Tombolo's agent", supporting_cluster(), 1, "RR"),
+        ("no edit", supporting_cluster(), 1, "RR"),
+        ("Clusternet's agent again", json!({}), 1, "OO"),
     ] {
         let items = vec![config_map("a", 5_000 + edition), config_map("b", 40_000)];
-        let packed = pack(items, Some(&cluster), current.as_ref(), &packing).unwrap();
+        let packed = pack(items, Some(&cluster), current.as_ref(), &sharing()).unwrap();
         let description = json!({"spec": {"raw": packed.raw}});
         assert_eq!(
             (shape(&packed).as_str(), packed.grant),
@@ -484,5 +477,22 @@ fn converts_with_the_next_edit_and_back_at_once() {
             "{case}"
         );
         current = Some(description);
+    }
+}
+
+#[test]
+fn a_stored_description_gets_shared_payloads_only_with_its_next_edit() {
+    let items = |edition: usize| vec![config_map("a", 5_000 + edition), config_map("b", 40_000)];
+    let stored = pack(items(0), Some(&supporting_cluster()), None, &storing()).unwrap();
+    let current = json!({"spec": {"raw": stored.raw}});
+    for (edition, expected) in [(0, "OR"), (1, "RR")] {
+        let packed = pack(
+            items(edition),
+            Some(&supporting_cluster()),
+            Some(&current),
+            &sharing(),
+        )
+        .unwrap();
+        assert_eq!(shape(&packed), expected);
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use fleet_api::annotations::KEEP;
 use fleet_api::apps::SUBSCRIPTIONS;
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::data::{deletes_claims, may_hold_data};
 use fleet_api::retention::{self, DEFAULT_PERIOD, SOURCE_PERIOD};
 use machinery::meta;
@@ -34,18 +33,12 @@ fn inherit(subscription: &Value, key: &str, period: Option<&str>) -> Option<Acti
         .then(|| Action::patch(&SUBSCRIPTIONS, subscription, patch()))
 }
 
-/// Returns whether the deployer of a ManagedCluster retains data, and leaves it at an undo.
-pub fn is_supported(cluster: &Value) -> bool {
-    sync::deployer_of(cluster) == sync::Deployer::Hub
-        || ManagedCluster::view(cluster).has_feature(retention::FEATURE)
-}
-
 /// Returns whether a Base retains data, its cluster's agent cannot, and a feed may hold some.
 pub(super) fn needs_keep(view: &View<'_>, feed: &Feed) -> bool {
     retention::period(view.base)
         .and_then(retention::duration)
         .is_some()
-        && !cluster(view).is_some_and(is_supported)
+        && !cluster(view).is_some_and(sync::deploys_extensions)
         && may_hold_data(feed)
 }
 

@@ -4,7 +4,6 @@
 //! Description in `spec.chartRaw`: neither is applied with another revision of the other, and an edit of a chart runs the Jobs.
 
 use fleet_api::apps::Description;
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::run::{self, Marks, RUN, RUN_ONCE, STEP, When};
 use fleet_api::secret;
 use serde_json::{Value, json};
@@ -18,7 +17,7 @@ use crate::sync;
 pub(super) struct Order {
     /// Whether an object is a Job that runs for each revision.
     pub(super) runs_jobs: bool,
-    /// Whether the deployer needs [`run::STEPS_FEATURE`].
+    /// Whether the order has more than `before` and `after` Jobs without charts.
     pub(super) has_steps: bool,
     has_charts: bool,
 }
@@ -40,25 +39,22 @@ impl Order {
             return Ok(());
         }
         let is_job = run::is_job(&feed.to_value());
-        let (feature, annotation, usage) = if marks.step.is_some() {
-            (run::STEPS_FEATURE, STEP, "")
+        let (is_step, annotation, usage) = if marks.step.is_some() {
+            (true, STEP, "")
         } else if marks.is_once {
-            (run::STEPS_FEATURE, RUN_ONCE, "")
+            (true, RUN_ONCE, "")
         } else if marks.when == Some(When::Failure) {
-            (run::STEPS_FEATURE, RUN, ": failure")
+            (true, RUN, ": failure")
         } else if !is_job {
-            (run::STEPS_FEATURE, RUN, " on this kind")
+            (true, RUN, " on this kind")
         } else if self.has_charts {
-            (run::STEPS_FEATURE, RUN, " beside HelmCharts")
+            (true, RUN, " beside HelmCharts")
         } else {
-            (run::FEATURE, RUN, "")
+            (false, RUN, "")
         };
         self.runs_jobs |= is_job && marks.when.is_some();
-        self.has_steps |= feature == run::STEPS_FEATURE;
-        let is_supported = |it: &Value| {
-            sync::deployer_of(it) == sync::Deployer::Hub || ManagedCluster::view(it).has_feature(feature)
-        };
-        if cluster.is_some_and(is_supported) {
+        self.has_steps |= is_step;
+        if cluster.is_some_and(sync::deploys_extensions) {
             return Ok(());
         }
         Err(format!(
@@ -85,22 +81,21 @@ pub fn is_linked(generic: &Value, helm: &Value) -> bool {
 }
 
 #[test]
-fn an_agent_without_the_feature_holds_its_cluster() {
-    for (has_charts, kind, annotations, needed) in [
-        (true, "Job", json!({}), 0),
-        (false, "Job", json!({RUN: "before"}), 1),
-        (true, "Job", json!({RUN: "before"}), 2),
-        (false, "Role", json!({RUN: "before"}), 2),
-        (false, "Role", json!({STEP: "1"}), 2),
-        (false, "Job", json!({RUN: "failure"}), 2),
-        (false, "Job", json!({RUN: "after", RUN_ONCE: "true"}), 2),
+fn clusternets_agent_gets_no_marks() {
+    for (has_charts, kind, annotations, is_marked, has_steps) in [
+        (true, "Job", json!({}), false, false),
+        (false, "Job", json!({RUN: "before"}), true, false),
+        (true, "Job", json!({RUN: "before"}), true, true),
+        (false, "Role", json!({RUN: "before"}), true, true),
+        (false, "Role", json!({STEP: "1"}), true, true),
+        (false, "Job", json!({RUN: "failure"}), true, true),
+        (false, "Job", json!({RUN: "after", RUN_ONCE: "true"}), true, true),
     ] {
         let object =
             json!({"apiVersion": "batch/v1", "kind": kind, "metadata": {"annotations": annotations}});
-        for (mode, count) in [("Pull", 0), ("Pull", 1), ("Pull", 2), ("Push", 0)] {
-            let features = &[run::FEATURE, run::STEPS_FEATURE][..count];
+        for (mode, feature) in [("Pull", ""), ("Pull", "demand"), ("Push", "")] {
             let cluster =
-                json!({"spec": {"syncMode": mode}, "status": {"appPusher": true, "features": features}});
+                json!({"spec": {"syncMode": mode}, "status": {"appPusher": true, "features": [feature]}});
             let mut order = Order {
                 has_charts,
                 ..Order::default()
@@ -111,8 +106,8 @@ fn an_agent_without_the_feature_holds_its_cluster() {
                 Some(&cluster),
             );
             assert_eq!(
-                result.is_ok(),
-                mode == "Push" || count >= needed,
+                (result.is_ok(), order.has_steps),
+                (mode == "Push" || feature == "demand" || !is_marked, has_steps),
                 "{object} {cluster}"
             );
         }

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::roots::Requirement;
-use fleet_api::sources::SourceFormat;
 use fleet_api::teams::Owner;
 use fleet_api::terms::{self, LEAVING, REPLACES, REQUIRES, SERVICE_ACCOUNT};
 use machinery::meta;
@@ -37,15 +35,7 @@ pub(super) fn annotations(
             .chain(last.map(|_| (LEAVING, "true".to_owned())))
             .collect());
     };
-    let feature = if terms.replaces == Some(SourceFormat::Argocd) {
-        fleet_api::argocd::FEATURE
-    } else {
-        terms::FEATURE
-    };
-    let is_supported = |it: &Value| {
-        sync::deployer_of(it) == sync::Deployer::Hub || ManagedCluster::view(it).has_feature(feature)
-    };
-    if !cluster(view).is_some_and(is_supported) {
+    if !cluster(view).is_some_and(sync::deploys_extensions) {
         return Err("the cluster's agent does not support the applications of a root; upgrade it".to_owned());
     }
     if let Some((bounds, account)) = owner.team().zip(terms.service_account.as_ref()) {

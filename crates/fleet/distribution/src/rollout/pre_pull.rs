@@ -2,7 +2,6 @@
 
 use fleet_api::apps::Description;
 use fleet_api::base_state::BaseState;
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::pre_pull::{self, PrePullPhase, PrePullStatus, Request};
 use fleet_api::reasons;
 use fleet_api::rollouts::ClusterPull;
@@ -55,8 +54,7 @@ impl Report {
 
 impl Member {
     fn can_pull(&self) -> bool {
-        sync::deployer_of(&self.cluster) == sync::Deployer::Hub
-            || ManagedCluster::view(&self.cluster).has_feature(pre_pull::FEATURE)
+        sync::deploys_extensions(&self.cluster)
     }
 }
 

@@ -151,7 +151,7 @@ pub struct ManagedClusterStatus {
     /// The agent's `--tls-*` flags that are not in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_problem: Option<String>,
-    /// Optional features that the agent supports, such as `payload-references`.
+    /// What the agent has enabled, such as `teams`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub features: Vec<String>,
     /// The data that stays in the cluster although no Description lists it, with the earliest deadline first. At most 500

@@ -232,7 +232,7 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     if let Some(step) = applied.and_then(|it| snapshot.without_apply(it, &revision)) {
         return step;
     }
-    if !is_forced && snapshot.was_held_before_upgrade() {
+    if !is_forced && snapshot.keeps_its_hold() {
         let name = meta::name(source);
         let message =
             format!("an earlier release of Tombolo held it; deliver it with `tombolo source sync {name}`");
@@ -283,15 +283,21 @@ impl<'a> Snapshot<'a> {
 
     /// Returns whether the applied commit has another build, only because this release translates it differently.
     pub(crate) fn is_corrected(&self) -> bool {
-        self.applied
-            .as_ref()
-            .zip(self.build.as_ref())
-            .is_some_and(|(applied, build)| {
-                Source::view(self.source).root().is_some()
-                    && applied.translation < Some(TRANSLATION)
-                    && applied.id == self.target.id
-                    && applied.rendered_digest != build.digest
+        let both = self.applied.as_ref().zip(self.build.as_ref());
+        self.has_earlier_translation()
+            && both.is_some_and(|(applied, build)| {
+                applied.id == self.target.id && applied.rendered_digest != build.digest
             })
+    }
+
+    /// Returns whether it is a root's application that was applied, or else created, with an earlier [`TRANSLATION`]. An upgrade
+    /// changes no workload, so what only the new translation would deliver waits for a sync.
+    fn has_earlier_translation(&self) -> bool {
+        let translation = match &self.applied {
+            Some(applied) => applied.translation,
+            None => meta::annotation(self.source, FIRST_TRANSLATION).and_then(|it| it.parse().ok()),
+        };
+        Source::view(self.source).root().is_some() && translation < Some(TRANSLATION)
     }
 
     fn is_sync_requested(&self) -> bool {
@@ -299,16 +305,9 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Returns whether a hold may have ended only because the translation has changed, and no sync is requested.
-    fn was_held_before_upgrade(&self) -> bool {
-        let translation = match &self.applied {
-            Some(applied) => applied.translation,
-            None => meta::annotation(self.source, FIRST_TRANSLATION).and_then(|it| it.parse().ok()),
-        };
-        let synced = conditions::condition(self.source, SYNCED);
-        Source::view(self.source).root().is_some()
-            && translation < Some(TRANSLATION)
-            && synced.is_some_and(|it| it["reason"] == "Held")
-            && !self.is_sync_requested()
+    fn keeps_its_hold(&self) -> bool {
+        let is_held = conditions::condition(self.source, SYNCED).is_some_and(|it| it["reason"] == "Held");
+        is_held && self.has_earlier_translation() && !self.is_sync_requested()
     }
 
     /// Returns the step for a commit that needs no apply. A corrected translation waits for a change or a requested sync.

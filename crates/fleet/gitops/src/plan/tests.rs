@@ -27,7 +27,11 @@ fn trace(world: &Value) -> String {
     let text = |key: &str, default: &'static str| world[key].as_str().unwrap_or(default).to_owned();
     let own = source("web", world.get("source").unwrap_or(&json!({})));
     let mut snapshot = Snapshot {
-        applied: Some(applied()),
+        applied: Some(AppliedCommit {
+            settings_digest: settings_digest(&world["applied"]),
+            translation: (world["translated"] == true).then_some(TRANSLATION),
+            ..applied()
+        }),
         has_new_keys: world["newKeys"] == true,
         has_delivered: true,
         has_variants: world["variants"].is_null().then_some(true),
@@ -162,6 +166,31 @@ fn asks_only_for_the_facts_that_its_decision_needs() {
         ),
     ] {
         assert_eq!(trace(&world), expected, "{world}");
+    }
+}
+
+#[test]
+fn a_new_translation_delivers_nothing_until_a_change_or_a_sync() {
+    let application = json!({"spec": {"definition": {"root": "r"}}});
+    for (commit, is_held, is_requested, is_translated, expected) in [
+        ("old", false, false, false, "Advance"),
+        ("old", false, true, false, "Apply"),
+        ("new", false, false, false, "Apply"),
+        ("old", false, false, true, "Apply"),
+        ("new", true, false, false, "Held"),
+        ("new", true, true, false, "Apply"),
+        ("new", true, false, true, "Apply"),
+    ] {
+        let mut own = application.clone();
+        if is_held {
+            own["status"] = json!({"conditions": [{"type": SYNCED, "status": "False", "reason": "Held"}]});
+        }
+        if is_requested {
+            meta::set_annotation(&mut own, FETCH, "1");
+        }
+        let world = json!({"source": own, "applied": source("web", &application), "commit": commit,
+            "objects": "corrected", "translated": is_translated});
+        assert_eq!(trace(&world).rsplit(' ').next(), Some(expected), "{world}");
     }
 }
 

@@ -6,8 +6,8 @@
 //!   ([`credentials`]). The caller's own credential is never forwarded.
 //! - `members/{id}/proxy/…` forwards a request to the cluster's API server as the caller ([`as_caller`]).
 //! - `POST members/{id}/token` issues a token for `people/{id}/proxy/…`, which forwards as an administrator ([`people`]).
-//! - `GET sockets/{id}/payloads/{digest}?description=NAME` returns a payload that was rendered into one of the cluster's
-//!   Descriptions, and `…/payloads?description=NAME&digests=PREFIX,…` several, compressed.
+//! - `GET sockets/{id}/payloads?description=NAME&digests=PREFIX,…` returns payloads that were rendered into one of the
+//!   cluster's Descriptions, compressed.
 //! - `GET sockets/{id}/demand` returns the objects that Subscriptions require in the cluster ([`deployer::demand`]).
 //! - `GET sockets/{id}/record?key=KEY` signs a cluster's record, which it presents to `recoveries` ([`recovery`]).
 //! - `templates/{name}/proxy/…` is the [templates endpoint](crate::shadow::endpoint_path).
@@ -115,17 +115,16 @@ impl Proxy {
             if request.method() != Method::GET {
                 return Err(kube_http::error::no_such_verb());
             }
-            let (id, digest) = (info.name.as_str(), info.rest.as_str());
             return self
                 .payloads
-                .get(&self.members.clusters, id, digest, request.uri())
+                .get(&self.members.clusters, &info.name, request.uri())
                 .await;
         }
         if info.subresource == "demand" && *info.resource == *fleet_api::proxies::SOCKETS.plural {
             if request.method() != Method::GET {
                 return Err(kube_http::error::no_such_verb());
             }
-            return self.demand(&info.name, request.uri()).await;
+            return self.demand(&info.name).await;
         }
         match (&*info.qualified_resource(), request.method()) {
             (fleet_api::recovery::RECORD, &Method::GET) => {
@@ -190,13 +189,10 @@ impl Proxy {
     }
 
     /// Fails only with 503, because after a 403 or 404 an agent would delete objects without this check.
-    async fn demand(&self, id: &str, uri: &http::Uri) -> Result<Response<Body>, ApiError> {
+    async fn demand(&self, id: &str) -> Result<Response<Body>, ApiError> {
         let unavailable = |message: String| ApiError::new(Reason::ServiceUnavailable, message);
         let cluster = self.members.clusters.find(id).await?;
         let cluster = cluster.ok_or_else(|| unavailable(format!("cluster {id:?} has no ManagedCluster")))?;
-        if !kube_http::query::Query::parse(uri.query().unwrap_or_default()).is_on(fleet_api::pause::FEATURE) {
-            self.demand.ensure_unpaused(&cluster).await.map_err(unavailable)?;
-        }
         let demand = self
             .demand
             .demand(machinery::meta::namespace(&cluster))
@@ -375,8 +371,6 @@ impl GroupHandler for StartingProxy {
                     "name": fleet_api::proxies::PAYLOADS, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],
                 },
-                {"name": fleet_api::proxies::PAYLOAD_INDEXES, "singularName": "", "namespaced": false, "kind": "Socket", "verbs": []},
-                {"name": fleet_api::proxies::PAYLOAD_BATCHES, "singularName": "", "namespaced": false, "kind": "Socket", "verbs": []},
                 {
                     "name": fleet_api::proxies::DEMAND, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],

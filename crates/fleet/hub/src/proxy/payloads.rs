@@ -3,19 +3,18 @@
 //! RBAC on `sockets/payloads` checks by name that the caller is that cluster.
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 
 use deployer::contents::{ReadError, Store};
 use flate2::Compression;
-use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use fleet_api::entry::{self, Digest, Reference};
-use fleet_api::payloads::{PAYLOADS, PREFIX_DIGITS};
+use fleet_api::entry::Reference;
+use fleet_api::payloads::PREFIX_DIGITS;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, Uri};
 use k8s_client::{Client, ObjectKey};
 use kube_http::Body;
-use machinery::{ApiError, Reason, meta};
+use machinery::{ApiError, meta};
 
 use super::Clusters;
 
@@ -26,21 +25,15 @@ impl Payloads {
         Self(Store::new(client, compress))
     }
 
-    /// Answers with the payload of one `digest`, or without one with those in the parameter `digests`.
+    /// Answers with the payloads in the parameter `digests`.
     pub(super) async fn get(
         &self,
         clusters: &Clusters,
         id: &str,
-        digest: &str,
         uri: &Uri,
     ) -> Result<Response<Body>, ApiError> {
-        let digest = match (digest, parameter(uri, "digests")) {
-            ("", Some(_)) => None,
-            (text, _) => Some(
-                text.parse::<Digest>()
-                    .map_err(|error: entry::InvalidDigest| ApiError::bad_request(error.to_string()))?,
-            ),
-        };
+        let prefixes = parameter(uri, "digests")
+            .ok_or_else(|| ApiError::bad_request("the query parameter digests=PREFIX,... is required"))?;
         let name = parameter(uri, "description")
             .ok_or_else(|| ApiError::bad_request("the query parameter description=NAME is required"))?;
         let cluster = clusters
@@ -53,35 +46,12 @@ impl Payloads {
             .granted(&description)
             .await
             .map_err(extension::to_api_error)?;
-        let (bytes, content_type) = match digest {
-            Some(digest) => (self.one(&granted, &digest).await?, "application/octet-stream"),
-            None => (
-                self.batch(&granted, parameter(uri, "digests").unwrap_or_default())
-                    .await?,
-                "application/gzip",
-            ),
-        };
+        let bytes = self.batch(&granted, prefixes).await?;
         let mut response = Response::new(Body::from(bytes));
         response
             .headers_mut()
-            .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/gzip"));
         Ok(response)
-    }
-
-    async fn one(&self, granted: &[Reference], digest: &Digest) -> Result<Vec<u8>, ApiError> {
-        let reference = granted.iter().find(|it| it.digest == *digest);
-        let reference = reference.ok_or_else(|| {
-            ApiError::not_found(PAYLOADS.group.as_ref(), &PAYLOADS.plural, &digest.to_string())
-        })?;
-        let mut line = Vec::new();
-        for read in self.0.read_all(&[reference]).await {
-            let compressed = read.map_err(to_api_error)?;
-            GzDecoder::new(&*compressed)
-                .read_to_end(&mut line)
-                .map_err(|error| ApiError::internal(error.to_string()))?;
-        }
-        line.pop();
-        Ok(line)
     }
 
     /// Returns a gzip stream with one line for each payload whose digest starts with one of the comma-separated `prefixes`.
@@ -98,7 +68,7 @@ impl Payloads {
             match read {
                 Ok(compressed) => body.extend_from_slice(&compressed),
                 Err(ReadError::Damaged(_)) => {}
-                Err(error @ ReadError::Request(_)) => return Err(to_api_error(error)),
+                Err(ReadError::Request(error)) => return Err(extension::to_api_error(error)),
             }
         }
         Ok(body)
@@ -113,13 +83,6 @@ fn compress(mut payload: Vec<u8>) -> Vec<u8> {
         .write_all(&payload)
         .and_then(|()| encoder.finish())
         .expect("writing to memory cannot fail")
-}
-
-fn to_api_error(error: ReadError) -> ApiError {
-    match error {
-        ReadError::Request(error) => extension::to_api_error(error),
-        ReadError::Damaged(message) => ApiError::new(Reason::ServiceUnavailable, message),
-    }
 }
 
 /// Returns a query parameter. Valid names and digests need no percent-encoding.

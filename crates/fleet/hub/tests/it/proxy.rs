@@ -23,7 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tunnel::client::{self, ClientConfig, ClientState};
 use tunnel::{AllowList, BoxIo, Connector, Dialer, DialerError};
 
-use crate::support::{FakeApiServer, call, connect};
+use crate::support::{FakeApiServer, call, call_raw, connect};
 
 const ID: &str = "00000000-0000-4000-8000-000000000001";
 const ROOT: &str = "/apis/proxies.clusternet.io/v1alpha1/sockets/00000000-0000-4000-8000-000000000001";
@@ -711,8 +711,19 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
         .api
         .put(description("clusternet-y", &Digest::from_bytes(b"another's")));
     fixture.api.put(chunks[0].clone());
-    let path = |digest: &str, name: &str| format!("/payloads/{digest}?description={name}");
-    let own_path = path(&digest.to_string(), "app-generic");
+    let path = |digest: &Digest, name: &str| {
+        let prefix = &digest.hex()[..fleet_api::payloads::PREFIX_DIGITS];
+        format!("/payloads?description={name}&digests={prefix}")
+    };
+    let own_path = path(&digest, "app-generic");
+    let served = async |path: &str| {
+        let (status, body) = call_raw(&fixture.hub, "GET", &format!("{ROOT}{path}"), &[], "").await;
+        let mut lines = String::new();
+        if status == StatusCode::OK && !body.is_empty() {
+            std::io::Read::read_to_string(&mut flate2::read::GzDecoder::new(&*body), &mut lines).unwrap();
+        }
+        lines
+    };
     let grant = |digest: &Digest| {
         let grant = fleet_api::payloads::Grant::new([digest]).unwrap();
         let grant =
@@ -721,42 +732,19 @@ async fn serves_only_payloads_of_the_clusters_own_descriptions() {
             "namespace": "clusternet-x", "resourceVersion": "1", "annotations": {fleet_api::annotations::PAYLOAD_GRANTS: grant}}}));
     };
     grant(&digest);
-    let (status, body) = fixture.get(&own_path, &[]).await;
-    assert_eq!(
-        status,
-        StatusCode::SERVICE_UNAVAILABLE,
-        "a chunk is missing: {body}"
-    );
+    assert_eq!(served(&own_path).await, "", "a chunk is missing");
     fixture.api.put(chunks[1].clone());
-    let (status, body) = fixture.get(&own_path, &[]).await;
-    assert_eq!(
-        (status, body["data"]["x"].as_str().map(str::len)),
-        (StatusCode::OK, Some(1_000_000))
-    );
-    for (case, path, expected) in [
-        (
-            "another cluster's payload",
-            path(&Digest::from_bytes(b"another's").to_string(), "app-generic"),
-            StatusCode::NOT_FOUND,
-        ),
-        (
-            "unknown Description",
-            path(&digest.to_string(), "other"),
-            StatusCode::NOT_FOUND,
-        ),
-        ("bad digest", path("x", "app-generic"), StatusCode::BAD_REQUEST),
-        (
-            "no description parameter",
-            format!("/payloads/{digest}"),
-            StatusCode::BAD_REQUEST,
-        ),
-    ] {
-        let (status, body) = fixture.get(&path, &[]).await;
-        assert_eq!(status, expected, "{case}: {body}");
+    assert_eq!(served(&own_path).await.strip_suffix('\n'), Some(bytes.as_str()));
+    let foreign = Digest::from_bytes(b"another's");
+    for path in [path(&foreign, "app-generic"), path(&digest, "other")] {
+        assert_eq!(served(&path).await, "", "{path}");
+    }
+    for path in ["/payloads?description=app-generic", "/payloads?digests=ab"] {
+        assert_eq!(fixture.get(path, &[]).await.0, StatusCode::BAD_REQUEST, "{path}");
     }
     // The member has put the reference into its Description, and the hub has the payload in its cache.
     grant(&Digest::from_bytes(b"what was rendered"));
-    assert_eq!(fixture.get(&own_path, &[]).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(served(&own_path).await, "");
     let unknown_cluster = ROOT.replace("0001", "0002");
     let (status, _) = call(
         &fixture.hub,

@@ -130,11 +130,11 @@ pub(crate) async fn connect(
     Ok(connection(client, fallback_client, Some(renew_after)))
 }
 
-/// Reads the features that a ManagedCluster's agent announces.
+/// Reads the features that a ManagedCluster's agent announces. Only Tombolo's has `demand`, and detects dead connections.
 fn link_type_of(cluster: &Value) -> LinkType {
     let has = |feature: &str| machinery::json::items(&cluster["status"]["features"]).any(|it| it == feature);
     match (
-        cluster["status"]["useSocket"] == true && has("keepalive"),
+        cluster["status"]["useSocket"] == true && has("demand"),
         has("metered"),
     ) {
         (false, _) => LinkType::Unmonitored,

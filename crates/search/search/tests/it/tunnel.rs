@@ -18,7 +18,7 @@ async fn register_member(host: &Host) {
         json!({"metadata": {"name": "shop", "labels": {"clusters.clusternet.io/cluster-id": "id"}}});
     let secret = json!({"metadata": {"name": "child-cluster-deployer"}, "data": {"token": "dG9rZW4="}});
     let managed = json!({"metadata": {"name": "a"}, "spec": {"clusterId": "id"},
-        "status": {"useSocket": true, "readyz": true, "features": ["keepalive", "metered"]}});
+        "status": {"useSocket": true, "readyz": true, "features": ["demand", "metered"]}});
     let pedia_cluster = json!({"metadata": {"name": "a"}, "spec": {"managedCluster": {"namespace": "shop", "name": "a"},
         "syncResources": [{"group": "", "resources": ["configmaps"]}]}});
     for (resource, object) in [
@@ -86,7 +86,7 @@ async fn a_member_is_checked_only_when_its_watches_or_its_agent_report_a_failure
     eventually(async || {
         (count_requests(&member, "Bookmarks") > 0)
             .then_some(())
-            .ok_or("an older agent needs bookmarks".to_owned())
+            .ok_or("Clusternet's agent needs bookmarks".to_owned())
     })
     .await;
 }

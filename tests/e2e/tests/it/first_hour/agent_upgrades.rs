@@ -64,7 +64,7 @@ fn agents_are_upgraded_survive_bad_images_and_go_back() {
     terminal.run("$OLD join --name east $JOIN | member east apply -f -");
     terminal.run("$OLD join --name west $JOIN --helm-values | helm --kubeconfig .kube/west install agent deploy/charts/tombolo-agent -n clusternet-system --create-namespace -f - --set 'args={--predictor-port=81}'");
     terminal.until(
-        "tombolo clusters -o wide | grep -c 'Connected.*tombolo/0.5.0'",
+        "tombolo clusters -o wide | grep -c 'Connected.*tombolo/0.6.0'",
         &["2"],
     );
     let flags = terminal.run("agents 'spec.containers[0].args'");
@@ -105,7 +105,7 @@ fn agents_are_upgraded_survive_bad_images_and_go_back() {
     let cut = "INPUT -s 10.77.102.0/24 -p tcp --dport 8443 -j REJECT --reject-with tcp-reset";
     terminal.run(&format!("iptables -I {cut}"));
     terminal.until("tombolo clusters", &["Lost"]);
-    terminal.run("upgrade old --job-image $IMAGE");
+    terminal.run("upgrade old");
     runs(terminal, "old", "new");
     terminal.run(&format!("iptables -D {cut}"));
     runs(terminal, "old", "old");

@@ -5,7 +5,6 @@ mod addons;
 mod agent_upgrades;
 mod certificates;
 mod charts;
-mod earlier_commands;
 mod examples;
 mod gitops;
 mod guards;

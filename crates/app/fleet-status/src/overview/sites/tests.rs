@@ -23,8 +23,8 @@ fn problem(reason: Reason, name: &str, pools: &[&str], message: &str) -> health:
 
 fn cluster(name: &str, problems: &[health::Problem]) -> Value {
     json!({"metadata": {"namespace": name, "name": name}, "status": {
-        "agentVersion": "tombolo/0.5.0", "conditions": [{"type": "Ready", "status": "True"}],
-        "problemReport": {"agentVersion": "tombolo/0.5.0", "problems": problems},
+        "agentVersion": concat!("tombolo/", env!("CARGO_PKG_VERSION")), "conditions": [{"type": "Ready", "status": "True"}],
+        "problemReport": {"agentVersion": concat!("tombolo/", env!("CARGO_PKG_VERSION")), "problems": problems},
     }})
 }
 
@@ -95,7 +95,7 @@ fn every_reason_has_a_next_step_without_a_members_text() {
 #[test]
 fn a_stale_report_is_ignored_and_an_unknown_reason_is_not() {
     for (pointer, value, expected) in [
-        ("/status/agentVersion", "tombolo/0.1.0", &[][..]),
+        ("/status/agentVersion", "v0.18.0", &[][..]),
         ("/status/conditions/0/status", "Unknown", &["ClusterNotReady"]),
         (
             "/status/problemReport/problems/0/reason",

@@ -3,25 +3,25 @@
 use std::sync::atomic::Ordering;
 
 use distribution::cleanup::payload::GRACE;
-use fleet_api::annotations::{CHANGE_SET, HEALTH_CHECKS, PAYLOAD_GRANTS};
+use fleet_api::annotations::{HEALTH_CHECKS, PAYLOAD_GRANTS};
 use fleet_api::apps::{BASES, DESCRIPTIONS, GLOBALIZATIONS, MANIFESTS, SUBSCRIPTIONS};
-use fleet_api::clusters::MANAGED_CLUSTERS;
+use fleet_api::base_state::BaseState;
+use fleet_api::clusters::{MANAGED_CLUSTERS, OUTDATED_AGENT};
 use fleet_api::payloads::{self, NAMESPACE, PAYLOADS};
-use fleet_api::{entry, index};
+use fleet_api::{index, proxies};
 use k8s_client::ObjectKey;
 use serde_json::{Value, json};
 
 use super::harness::Fleet;
 
 const OBJECTS: usize = 20;
-const FEATURES: [&str; 3] = [entry::PAYLOAD_REFERENCES, entry::SHARED_PAYLOADS, index::FEATURE];
 
 /// Delivers an application to two clusters, and returns their namespaces.
-async fn deliver(features: &[&str]) -> (Fleet, Vec<String>) {
+async fn deliver() -> (Fleet, Vec<String>) {
     let fleet = Fleet::start().await;
     let namespaces = fleet.join_many(2).await;
     for namespace in &namespaces {
-        report(&fleet, namespace, features).await;
+        report(&fleet, namespace, env!("CARGO_PKG_VERSION")).await;
     }
     for object in 0..OBJECTS {
         fleet
@@ -39,11 +39,11 @@ async fn settle() {
     tokio::time::sleep(std::time::Duration::from_mins(2)).await;
 }
 
-async fn report(fleet: &Fleet, namespace: &str, features: &[&str]) {
+async fn report(fleet: &Fleet, namespace: &str, version: &str) {
     let cluster = fleet.await_one(&MANAGED_CLUSTERS, namespace).await;
     let (name, status) = (
         machinery::meta::name(&cluster),
-        json!({"status": {"features": features}}),
+        json!({"status": {"agentVersion": format!("tombolo/{version}"), "features": [proxies::DEMAND_FEATURE]}}),
     );
     fleet
         .patch(&MANAGED_CLUSTERS, namespace, name, Some("status"), &status)
@@ -82,44 +82,29 @@ async fn renderings_of_start(fleet: &mut Fleet) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn converts_at_the_next_edit_and_back_even_while_held() {
-    let (mut fleet, namespaces) = deliver(&FEATURES[..2]).await;
-    for namespace in &namespaces {
-        report(&fleet, namespace, &FEATURES).await;
-    }
+async fn an_outdated_agent_keeps_its_description_and_payloads_until_it_is_upgraded() {
+    let (mut fleet, namespaces) = deliver().await;
+    let before = fleet.await_one(&DESCRIPTIONS, &namespaces[0]).await;
+    let index = index_in(&fleet, &namespaces[0]).await.unwrap();
+    report(&fleet, &namespaces[0], "0.5.0").await;
     settle().await;
-    assert_eq!(index_in(&fleet, &namespaces[0]).await, None);
-    let plain = fleet.await_one(&DESCRIPTIONS, &namespaces[0]).await;
-    for fill in ["b", "a"] {
-        edit(&fleet, 0, fill).await;
-        settle().await;
-    }
-    let shared = index_in(&fleet, &namespaces[0]).await.unwrap();
+    edit(&fleet, 0, "b").await;
+    tokio::time::sleep(2 * GRACE).await;
+    assert_eq!(fleet.await_one(&DESCRIPTIONS, &namespaces[0]).await, before);
+    assert_ne!(index_in(&fleet, &namespaces[1]).await, Some(index));
+    let store = deployer::contents::Store::new(fleet.client.clone(), |it| it);
+    let granted = store.granted(&ObjectKey::from_object(&before)).await.unwrap();
+    assert_eq!(granted.len(), OBJECTS + 1);
+    assert_eq!(fleet.list(&PAYLOADS, None).await.len(), OBJECTS + 3);
+    let base = fleet.await_one(&BASES, &namespaces[0]).await;
+    let blocked = BaseState::of(&base).blocked_message().unwrap();
+    assert_eq!(blocked.to_string(), OUTDATED_AGENT);
 
-    fleet
-        .patch(
-            &SUBSCRIPTIONS,
-            "default",
-            "app",
-            None,
-            &annotation(CHANGE_SET, "incomplete/2"),
-        )
-        .await;
-    edit(&fleet, 0, "held").await;
-    report(&fleet, &namespaces[0], &FEATURES[..2]).await;
+    report(&fleet, &namespaces[0], env!("CARGO_PKG_VERSION")).await;
     settle().await;
     assert_eq!(
-        fleet.await_one(&DESCRIPTIONS, &namespaces[0]).await["spec"],
-        plain["spec"]
-    );
-    assert_eq!(index_in(&fleet, &namespaces[1]).await, Some(shared));
-
-    fleet.stop().await;
-    fleet.config.payload_indexes = false;
-    renderings_of_start(&mut fleet).await;
-    assert_eq!(
-        fleet.await_one(&DESCRIPTIONS, &namespaces[1]).await["spec"],
-        plain["spec"]
+        index_in(&fleet, &namespaces[0]).await,
+        index_in(&fleet, &namespaces[1]).await
     );
     fleet.stop().await;
 }
@@ -127,7 +112,7 @@ async fn converts_at_the_next_edit_and_back_even_while_held() {
 #[tokio::test(start_paused = true)]
 async fn restores_a_lost_index_and_keeps_its_payloads() {
     for is_running in [true, false] {
-        let (mut fleet, namespaces) = deliver(&FEATURES).await;
+        let (mut fleet, namespaces) = deliver().await;
         let before = fleet.await_one(&DESCRIPTIONS, &namespaces[0]).await;
         let name = index_in(&fleet, &namespaces[0]).await.unwrap();
         if !is_running {
@@ -146,7 +131,7 @@ async fn restores_a_lost_index_and_keeps_its_payloads() {
 
 #[tokio::test(start_paused = true)]
 async fn an_index_that_a_member_names_itself_grants_nothing() {
-    let (mut fleet, namespaces) = deliver(&FEATURES).await;
+    let (mut fleet, namespaces) = deliver().await;
     let store = deployer::contents::Store::new(fleet.client.clone(), |it| it);
     let first = fleet.await_one(&DESCRIPTIONS, &namespaces[0]).await;
     let key = ObjectKey::from_object(&first);
@@ -171,20 +156,14 @@ async fn an_index_that_a_member_names_itself_grants_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restart_renders_nothing_that_is_unchanged() {
-    for features in [&FEATURES[..2], &FEATURES] {
-        let (mut fleet, _) = deliver(features).await;
-        for fill in ["b", "c"] {
-            fleet.stop().await;
-            assert_eq!(
-                renderings_of_start(&mut fleet).await,
-                0,
-                "{features:?} before {fill}"
-            );
-            edit(&fleet, 0, fill).await;
-            settle().await;
-        }
+    let (mut fleet, _) = deliver().await;
+    for fill in ["b", "c"] {
         fleet.stop().await;
+        assert_eq!(renderings_of_start(&mut fleet).await, 0, "before {fill}");
+        edit(&fleet, 0, fill).await;
+        settle().await;
     }
+    fleet.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -197,10 +176,10 @@ async fn a_restart_renders_after_any_input_has_changed() {
         "description",
         "base",
         "payload",
-        "flag",
+        "agent",
         "deletion",
     ] {
-        let (mut fleet, namespaces) = deliver(&FEATURES).await;
+        let (mut fleet, namespaces) = deliver().await;
         fleet.stop().await;
         let patch = async |resource, namespace: &str, patch: Value| {
             let object = fleet.list(&resource, Some(namespace)).await.remove(0);
@@ -235,7 +214,7 @@ async fn a_restart_renders_after_any_input_has_changed() {
             "description" => patch(DESCRIPTIONS, &namespaces[0], json!({"spec": {"raw": []}})).await,
             "base" => patch(BASES, &namespaces[0], annotation(PAYLOAD_GRANTS, "")).await,
             "payload" => patch(PAYLOADS, NAMESPACE, json!({"spec": {"data": "e30="}})).await,
-            "flag" => fleet.config.shared_payloads = false,
+            "agent" => report(&fleet, &namespaces[0], "0.5.0").await,
             _ => {
                 fleet
                     .delete(&MANIFESTS, Some(NAMESPACE), "configmaps.foo.c1")

@@ -22,7 +22,7 @@ async fn stores_large_objects_once_while_they_are_referenced() {
     let mut fleet = Fleet::start().await;
     let namespaces = [fleet.join("edge-7").await, fleet.join("edge-8").await];
     for (namespace, name) in namespaces.iter().zip(["edge-7", "edge-8"]) {
-        let status = json!({"status": {"features": ["payload-references"]}});
+        let status = json!({"status": {"features": ["demand"]}});
         fleet
             .patch(
                 &clusters::MANAGED_CLUSTERS,
@@ -134,7 +134,7 @@ async fn restores_a_payload_while_updates_are_held() {
     ] {
         let mut fleet = Fleet::start().await;
         let namespace = fleet.join("edge-7").await;
-        let status = json!({"status": {"features": ["payload-references"]}});
+        let status = json!({"status": {"features": ["demand"]}});
         fleet
             .patch(
                 &clusters::MANAGED_CLUSTERS,

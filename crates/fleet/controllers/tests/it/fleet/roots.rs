@@ -129,7 +129,7 @@ async fn a_variant_waits_for_its_requirements_and_leaves_on_its_terms() {
             cluster,
             "edge-7",
             Some("status"),
-            &json!({"status": {"features": [terms::FEATURE]}}),
+            &json!({"status": {"features": [fleet_api::proxies::DEMAND_FEATURE]}}),
         )
         .await;
     await_cause("which does not exist").await;

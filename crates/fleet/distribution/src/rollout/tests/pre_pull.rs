@@ -13,7 +13,7 @@ impl Fleet {
         for cluster in fleet.world.list(&clusters::MANAGED_CLUSTERS) {
             let mut cluster = Value::clone(&cluster);
             if meta::name(&cluster) != old {
-                cluster["status"]["features"] = json!([pre_pull::FEATURE]);
+                cluster["status"]["features"] = json!([fleet_api::proxies::DEMAND_FEATURE]);
             }
             fleet.world.put(&clusters::MANAGED_CLUSTERS, cluster);
         }

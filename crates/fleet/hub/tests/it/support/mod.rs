@@ -169,6 +169,18 @@ pub(crate) async fn call(
     headers: &[(&str, &str)],
     body: &str,
 ) -> (StatusCode, Value) {
+    let (status, bytes) = call_raw(hub, method, path, headers, body).await;
+    let text = || json!(String::from_utf8_lossy(&bytes));
+    (status, serde_json::from_slice(&bytes).unwrap_or_else(|_| text()))
+}
+
+pub(crate) async fn call_raw(
+    hub: &Hub,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> (StatusCode, Bytes) {
     let io = connect(hub);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io))
         .await
@@ -187,8 +199,5 @@ pub(crate) async fn call(
     let response = sender.send_request(request).await.expect("a response");
     let status = response.status();
     let bytes = response.into_body().collect().await.expect("a body").to_bytes();
-    (
-        status,
-        serde_json::from_slice(&bytes).unwrap_or_else(|_| json!(String::from_utf8_lossy(&bytes))),
-    )
+    (status, bytes)
 }

@@ -1,4 +1,4 @@
-//! How far a fault reaches under a root, where the twin tests have no equivalent: in waves, on the hub, and across an upgrade.
+//! How far a fault reaches under a root, where the twin tests have no equivalent: in waves, and on the hub.
 
 use e2e::Site;
 
@@ -149,51 +149,5 @@ fn an_application_is_pinned_by_a_short_commit_id_below_a_manual_parent() {
         terminal,
         "commit typo && ! tombolo source sync r",
         "\"0123abc\" is no branch, tag or commit",
-    );
-}
-
-/// `tests/e2e/skew.sh` runs this.
-#[test]
-fn a_corrected_translation_leaves_the_children_of_a_manual_parent() {
-    let test = "first_hour::gitops::roots::a_corrected_translation_leaves_the_children_of_a_manual_parent";
-    let earlier = std::env::var_os("TOMBOLO_EARLIER_BINARIES").unwrap_or_default();
-    let Some(old) = std::env::split_paths(&earlier).find(|it| it.to_string_lossy().contains("58d5a8c7"))
-    else {
-        return testkit::skip("TOMBOLO_EARLIER_BINARIES lacks 0.5.0; tests/e2e/skew.sh builds it");
-    };
-    let Some(site) = Site::enter(test, &[]) else {
-        return;
-    };
-    let terminal = &mut super::open(&site);
-    let up = "up --members 1 --without search,pools,console --allow-local-sources 2>>hub.log &";
-    terminal.until(&format!("{old:?} {up}"), &["1 clusters, all ready"]);
-    terminal.run("hub=$!; export KUBECONFIG=.tombolo/kubeconfig; git init -qb main deploy");
-    let policy = "automated: {prune: true}, syncOptions: [ServerSideApply=true, Validate=false]";
-    write(
-        terminal,
-        &[
-            ("deploy/top/all.yaml", &application(terminal, "group", "", "")),
-            ("deploy/group/all.yaml", &application(terminal, "web", "", policy)),
-            ("deploy/web/all.yaml", &map("web", "one")),
-        ],
-    );
-    terminal.run(&format!("commit one && {old:?} {ADD} --from argocd --path top"));
-    terminal.until(
-        &format!("{old:?} rollout approve r; kubectl wait source r --for=condition=Ready --timeout=2s"),
-        &[],
-    );
-    let version = "member 1 get cm web -o jsonpath={.metadata.uid}/{.metadata.resourceVersion}";
-    terminal.run(&format!("{version} >before; kill $hub; wait $hub"));
-    terminal.until(&format!("tombolo {up}"), &["1 clusters, all ready"]);
-    terminal.until("tombolo status r.web", &["a corrected translation waits"]);
-    terminal.run(&format!(
-        "kubectl wait source r --for=condition=Ready --timeout=2m && {version} | cmp - before"
-    ));
-
-    write(terminal, &[("deploy/web/all.yaml", &map("web", "two"))]);
-    terminal.run("commit two && tombolo source sync r");
-    terminal.until(
-        "tombolo rollout approve r.group; member 1 get cm web -o yaml",
-        &["v: two"],
     );
 }
