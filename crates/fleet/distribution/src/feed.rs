@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
+use fleet_api::cause::{Cause, Reason};
 use fleet_api::entry::Digest;
 use fleet_api::resolver::{Resolver, Slot};
 use fleet_api::{finalizers, reasons};
@@ -18,17 +19,16 @@ pub use fleet_api::feed::{Feed, HELM_CHART, obsolete};
 pub(crate) struct Blocker {
     /// One of `fleet_api::reasons`.
     pub(crate) reason: String,
-    /// A human-readable message.
-    pub(crate) note: String,
+    pub(crate) cause: Cause,
 }
 
 impl Blocker {
     /// Returns the event for an object that waits for the feed. Waiting for a version range is not a warning.
     pub(crate) fn event(&self, subject: &Value) -> crate::Action {
         if self.reason == reasons::VERIFYING_HELM_CHART {
-            crate::Action::normal(subject, &self.reason, self.note.clone())
+            crate::Action::normal(subject, &self.reason, self.cause.to_string())
         } else {
-            crate::Action::warning(subject, &self.reason, self.note.clone())
+            crate::Action::warning(subject, &self.reason, self.cause.to_string())
         }
     }
 }
@@ -44,12 +44,19 @@ pub(crate) fn blocker(feed: &Feed, template: Option<&Value>) -> Option<Blocker> 
     let Some(template) = template.filter(is_usable) else {
         return Some(Blocker {
             reason: reasons::nonexistent(&feed.kind),
-            note: format!("{feed} in {} does not exist", feed.api_version),
+            cause: Cause::about(
+                feed.clone(),
+                Reason::Unavailable(format!("in {} does not exist", feed.api_version)),
+            ),
         });
     };
     (feed.is_chart() && crate::render::chart::is_pending(template)).then(|| Blocker {
         reason: reasons::VERIFYING_HELM_CHART.to_owned(),
-        note: crate::render::chart::resolving_message(feed, fleet_api::chart_version::from_spec(template)),
+        cause: Reason::Other(crate::render::chart::resolving_message(
+            feed,
+            fleet_api::chart_version::from_spec(template),
+        ))
+        .into(),
     })
 }
 

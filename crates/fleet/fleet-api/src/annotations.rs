@@ -138,6 +138,8 @@ pub const WAITING_OVERRIDES: &str = "apps.tombolo.io/waiting-overrides";
 pub const HELD_VERSION: &str = "apps.tombolo.io/held-version";
 /// On a Base: why its Descriptions are out of date. Absent if they are current.
 pub const BLOCKED: &str = "apps.tombolo.io/blocked";
+/// On a Base: the [causes](crate::cause::Cause) that [`BLOCKED`] lists, as JSON. Absent if it has only that text.
+pub const BLOCKED_CAUSES: &str = "apps.tombolo.io/blocked-causes";
 /// On a Rollout: the failed version to retry. It is removed when the retry starts.
 pub const RETRY: &str = "apps.tombolo.io/retry";
 /// On a Rollout: the version to roll back in all clusters. It is removed when the rollback starts.

@@ -5,10 +5,11 @@ use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use crate::annotations::{
-    BLOCKED, CHARTS_DIGEST, FAILED_CHECK, HELD_VERSION, INPUTS_DIGEST, LAST_HEARTBEAT, OVERRIDES_IN_FORCE,
-    PAYLOAD_GRANTS, PRE_PULL, PULL_STALLED_SINCE, UPDATED_AT, VERSION, WAITING_FOR, WAITING_OVERRIDES,
-    WAITING_SINCE, WAVE,
+    BLOCKED, BLOCKED_CAUSES, CHARTS_DIGEST, FAILED_CHECK, HELD_VERSION, INPUTS_DIGEST, LAST_HEARTBEAT,
+    OVERRIDES_IN_FORCE, PAYLOAD_GRANTS, PRE_PULL, PULL_STALLED_SINCE, UPDATED_AT, VERSION, WAITING_FOR,
+    WAITING_OVERRIDES, WAITING_SINCE, WAVE,
 };
+use crate::cause::{self, Cause, Message};
 
 /// A cluster's progress in a Rollout. The default is that of a Base without a Rollout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -78,6 +79,15 @@ impl<'a> BaseState<'a> {
         meta::annotation(self.0, BLOCKED)
     }
 
+    /// Returns [that](Self::blocked) with its causes, if they are stored.
+    pub fn blocked_message(self) -> Option<Message> {
+        let text = self.blocked()?;
+        let causes = meta::annotation(self.0, BLOCKED_CAUSES)
+            .and_then(|it| serde_json::from_str::<Vec<Cause>>(it).ok())
+            .filter(|it| cause::join(it) == text);
+        Some(causes.map_or_else(|| Message::Text(text.to_owned()), Message::Causes))
+    }
+
     /// Returns the digest of the Helm Description's spec.
     pub fn charts_digest(self) -> Option<&'a str> {
         meta::annotation(self.0, CHARTS_DIGEST)
@@ -143,8 +153,13 @@ impl<'a> BaseState<'a> {
         self.patch([(HELD_VERSION, value)])
     }
 
-    pub fn set_blocked(self, value: Option<&str>) -> Option<Value> {
-        self.patch([(BLOCKED, value)])
+    pub fn set_blocked(self, message: Option<&Message>) -> Option<Value> {
+        let text = message.map(Message::to_string);
+        let causes = match message {
+            Some(Message::Causes(causes)) => Some(json!(causes).to_string()),
+            Some(Message::Text(_)) | None => None,
+        };
+        self.patch([(BLOCKED, text.as_deref()), (BLOCKED_CAUSES, causes.as_deref())])
     }
 
     pub fn set_charts_digest(self, value: Option<&str>) -> Option<Value> {
@@ -182,7 +197,8 @@ mod tests {
             "apps.tombolo.io/last-heartbeat": "2026-01-01T00:03:00Z",
             "apps.tombolo.io/waiting-for": "approval",
             "apps.tombolo.io/held-version": "v1",
-            "apps.tombolo.io/blocked": "missing",
+            "apps.tombolo.io/blocked": "the cluster is paused",
+            "apps.tombolo.io/blocked-causes": r#"[{"reason":{"type":"Paused"}}]"#,
             "apps.tombolo.io/charts-digest": "1a",
             "apps.tombolo.io/payload-grants": "2b,3c",
             "apps.tombolo.io/overrides-in-force": "{}",
@@ -193,7 +209,7 @@ mod tests {
             [
                 from.set_progress(&to.progress()),
                 from.set_held_version(to.held_version()),
-                from.set_blocked(to.blocked()),
+                from.set_blocked(to.blocked_message().as_ref()),
                 from.set_charts_digest(to.charts_digest()),
                 from.set_payload_grants(to.payload_grants()),
                 from.set_overrides(to.overrides_in_force(), to.waiting_overrides()),

@@ -4,8 +4,7 @@
 //! lists [`Cause`]s: `Kind name: why; Kind name: why`. A controller lists [`Group`]s:
 //! `2 of 3 cluster(s): CAUSES (a, b); 1 of 3 cluster(s): CAUSES (c)`.
 //!
-//! The parser is the fallback for a message without values, such as an older agent's, so a released wording must stay
-//! readable. Text that is not understood, such as Clusternet's, is kept as it is.
+//! A message without values, such as one of Clusternet's agent, is one cause with the whole text.
 
 mod condition;
 mod message;
@@ -30,10 +29,7 @@ pub const UNDIVIDED_MESSAGE: &str = "no subscriber of the selected clusters has 
 pub const NOT_DELIVERED: &str = "is not delivered";
 
 const SEPARATOR: &str = "; ";
-const AFTER_COUNT: &str = " cluster(s): ";
-const MORE_EXAMPLES: &str = ", …";
-const NOT_READY: &str = "the cluster is not ready (Ready is ";
-/// Begins every wording of a missing permission. It is followed by `-all` or ` GROUP/RESOURCE`, then a backtick.
+/// Begins every wording of a missing permission.
 const ALLOW: &str = "`tombolo join --allow";
 
 /// One problem. It names no cluster or Subscription, so the same problem is an equal value wherever it occurs.
@@ -134,11 +130,6 @@ impl From<Vec<Cause>> for Group {
 }
 
 impl Cause {
-    /// Returns the cause for an error that exists only as text, with the remedy that the text names.
-    pub fn from_text(text: &str) -> Self {
-        Self::parse(text, &[])
-    }
-
     /// Returns a cause that is about an object.
     pub fn about(object: Feed, reason: Reason) -> Self {
         Self {
@@ -157,11 +148,6 @@ impl Cause {
         }
     }
 
-    /// Returns whether it is about an object, even one that the parser was not given. Kinds are capitalized.
-    pub fn has_subject(&self) -> bool {
-        self.object.is_some() || self.headline().starts_with(|it: char| it.is_ascii_uppercase())
-    }
-
     /// Returns the first clause, without the object.
     pub fn headline(&self) -> String {
         let mut text = Self {
@@ -171,32 +157,6 @@ impl Cause {
         .to_string();
         text.truncate(text.find(SEPARATOR).unwrap_or(text.len()));
         text
-    }
-
-    fn parse(text: &str, feeds: &[Feed]) -> Self {
-        let (object, text) = match (strip_object(text, feeds, ": "), strip_object(text, feeds, " ")) {
-            (Some((feed, rest)), _) => (Some(feed.clone()), rest),
-            (None, Some((feed, state))) if !state.contains(ALLOW) => {
-                return Self::about(feed.clone(), Reason::Unavailable(state.to_owned()));
-            }
-            (None, _) => (None, text),
-        };
-        let without = |remedy: Remedy| {
-            let rest = text.strip_suffix(&format!(" ({remedy})"))?;
-            Some((Reason::parse(rest), Some(remedy)))
-        };
-        let (reason, remedy) = match Remedy::parse_permissions(text) {
-            Some(remedy) => without(remedy.clone())
-                .unwrap_or_else(|| (Reason::NeedsPermission(text.to_owned()), Some(remedy))),
-            None => without(Remedy::IgnoreFields)
-                .or_else(|| without(Remedy::Recreate))
-                .unwrap_or_else(|| (Reason::parse(text), None)),
-        };
-        Self {
-            object,
-            reason,
-            remedy,
-        }
     }
 }
 
@@ -214,33 +174,13 @@ impl fmt::Display for Cause {
     }
 }
 
-impl Reason {
-    /// The reasons whose text never varies.
-    const FIXED: [Self; 8] = [
-        Self::Unreported,
-        Self::Pending,
-        Self::Paused,
-        Self::ClusterUnknown,
-        Self::ChangeSetIncomplete,
-        Self::NothingDelivered,
-        Self::Outdated,
-        Self::Undivided,
-    ];
-
-    fn parse(text: &str) -> Self {
-        if let Some(status) = text.strip_prefix(NOT_READY).and_then(|it| it.strip_suffix(')')) {
-            return Self::ClusterNotReady(status.to_owned());
-        }
-        let fixed = Self::FIXED.into_iter().find(|it| it.to_string() == text);
-        fixed.unwrap_or_else(|| Self::Other(text.to_owned()))
-    }
-}
-
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::ClusterUnknown => "the cluster is not known",
-            Self::ClusterNotReady(status) => return write!(f, "{NOT_READY}{status})"),
+            Self::ClusterNotReady(status) => {
+                return write!(f, "the cluster is not ready (Ready is {status})");
+            }
             Self::ChangeSetIncomplete => "edits are waiting for an incomplete change set",
             Self::NothingDelivered => "nothing is delivered yet",
             Self::Unreported => "the Description is not applied yet",
@@ -262,19 +202,6 @@ impl Remedy {
     /// Returns the remedy for one `GROUP/RESOURCE` or `RESOURCE`.
     pub fn allow(resource: &str) -> Self {
         Self::Allow(BTreeSet::from([resource.to_owned()]))
-    }
-
-    /// Returns the remedy that covers all permissions that a text asks for. A truncated name asks for all.
-    fn parse_permissions(text: &str) -> Option<Self> {
-        let resources = text.split_once(ALLOW)?.1.split(ALLOW).map(|rest| {
-            let (resource, _) = rest.strip_prefix(' ')?.split_once('`')?;
-            Some(resource.to_owned())
-        });
-        Some(
-            resources
-                .collect::<Option<_>>()
-                .map_or(Self::AllowAll, Self::Allow),
-        )
     }
 }
 
@@ -313,42 +240,16 @@ impl Group {
             omitted: 0,
         }
     }
-
-    /// Takes the count of clusters from the start of a text.
-    fn take_count<'a>(&mut self, text: &'a str) -> Option<&'a str> {
-        let (counts, rest) = text.split_once(AFTER_COUNT)?;
-        let (count, total) = counts.split_once(" of ")?;
-        self.clusters.count = Some((number(count)?, number(total)?));
-        Some(rest)
-    }
-
-    /// Takes the number of omitted groups from the end of a text.
-    fn take_omitted<'a>(&mut self, text: &'a str) -> Option<&'a str> {
-        let (rest, omitted) = text.strip_suffix(" more cause(s)")?.rsplit_once("; and ")?;
-        self.omitted = number(omitted).filter(|it| *it > 0)?;
-        Some(rest)
-    }
-
-    /// Takes the names of clusters from the end of a text.
-    fn take_examples<'a>(&mut self, text: &'a str) -> Option<&'a str> {
-        let (rest, list) = text.strip_suffix(')')?.rsplit_once(" (")?;
-        let first = list.strip_suffix(MORE_EXAMPLES);
-        let names = first.unwrap_or(list).split(", ");
-        let names = names.map(|it| (!it.contains([' ', '(', ')'])).then(|| it.to_owned()));
-        self.clusters.examples = names.collect::<Option<_>>()?;
-        self.clusters.has_more = first.is_some();
-        Some(rest)
-    }
 }
 
 impl fmt::Display for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some((count, total)) = self.clusters.count {
-            write!(f, "{count} of {total}{AFTER_COUNT}")?;
+            write!(f, "{count} of {total} cluster(s): ")?;
         }
         f.write_str(&join(&self.causes))?;
         if !self.clusters.examples.is_empty() {
-            let more = if self.clusters.has_more { MORE_EXAMPLES } else { "" };
+            let more = if self.clusters.has_more { ", …" } else { "" };
             write!(f, " ({}{more})", self.clusters.examples.join(", "))?;
         }
         if self.omitted > 0 {
@@ -377,73 +278,6 @@ pub fn join_within(items: &[impl ToString], limit: usize) -> String {
         text.extend(next.chars().take(limit));
     }
     text
-}
-
-/// Reads a list of causes. A message omits API versions and may quote any text, so only `feeds` are recognized as
-/// objects. A clause that starts with neither one of them nor a known reason continues the cause before it.
-fn parse(message: &str, feeds: &[Feed]) -> Vec<Cause> {
-    let is_start = |clause: &str| {
-        [": ", " "]
-            .iter()
-            .any(|it| strip_object(clause, feeds, it).is_some())
-            || !matches!(Reason::parse(clause), Reason::Other(_))
-    };
-    let texts = rejoin(message.split(SEPARATOR), is_start);
-    texts.iter().map(|it| Cause::parse(it, feeds)).collect()
-}
-
-/// Reads the message of a condition; see [`parse`] for `feeds`. Each clause that starts with a digit starts a group.
-fn parse_groups(message: &str, feeds: &[Feed]) -> Vec<Group> {
-    let names_clusters = message.contains(AFTER_COUNT);
-    let group = |text: &String| {
-        let (mut group, mut text) = (Group::default(), text.as_str());
-        if names_clusters {
-            text = group.take_count(text).unwrap_or(text);
-            text = group.take_omitted(text).unwrap_or(text);
-            text = group.take_examples(text).unwrap_or(text);
-        }
-        group.causes = parse(text, feeds);
-        group
-    };
-    let clauses = message.split(SEPARATOR).filter(|it| !it.is_empty());
-    let texts = rejoin(clauses, |clause| {
-        clause.starts_with(|it: char| it.is_ascii_digit())
-    });
-    texts.iter().map(group).collect()
-}
-
-/// Returns whether a deployer's message reports a failure of an object. Unlike [`parse`], this also finds the object
-/// in the middle of a clause.
-fn blames(message: &str, object: &Feed) -> bool {
-    message.contains(&format!("{object}: "))
-}
-
-/// Appends each clause that does not start an item to the one before it.
-fn rejoin<'a>(clauses: impl Iterator<Item = &'a str>, is_start: impl Fn(&str) -> bool) -> Vec<String> {
-    let mut items: Vec<String> = Vec::new();
-    for clause in clauses {
-        match items.last_mut() {
-            Some(last) if !is_start(clause) => last.extend([SEPARATOR, clause]),
-            Some(_) | None => items.push(clause.to_owned()),
-        }
-    }
-    items
-}
-
-/// Returns the feed that a text starts with, and the text after it and `separator`.
-fn strip_object<'a, 'f>(text: &'a str, feeds: &'f [Feed], separator: &str) -> Option<(&'f Feed, &'a str)> {
-    feeds.iter().find_map(|feed| {
-        let mut rest = text.strip_prefix(&feed.kind)?.strip_prefix(' ')?;
-        if !feed.namespace.is_empty() {
-            rest = rest.strip_prefix(&feed.namespace)?.strip_prefix('/')?;
-        }
-        Some((feed, rest.strip_prefix(&feed.name)?.strip_prefix(separator)?))
-    })
-}
-
-/// Parses a number only if formatting it gives the same text.
-fn number(text: &str) -> Option<usize> {
-    text.parse().ok().filter(|it: &usize| it.to_string() == text)
 }
 
 #[cfg(test)]

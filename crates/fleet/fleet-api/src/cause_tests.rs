@@ -37,7 +37,6 @@ impl Random {
         (0..=self.below(6)).map(|_| self.pick(pieces)).collect()
     }
 
-    /// The format has no escapes, so the text never has a digit or a feed after `; `.
     fn cause(&mut self) -> Cause {
         let text = self.text(&[
             "x",
@@ -54,7 +53,9 @@ impl Random {
         let text = format!("is {text}");
         let (feed, allow) = (self.pick(&feeds()), Remedy::allow("a.io/bs"));
         match self.below(5) {
-            0 => self.pick(&Reason::FIXED).into(),
+            0 => self
+                .pick(&[Reason::Pending, Reason::Paused, Reason::Undivided])
+                .into(),
             1 => Cause::about(feed, Reason::ClusterNotReady("Unknown".to_owned())),
             2 => Cause::about(feed, Reason::Unavailable(text)),
             3 => Cause {
@@ -84,130 +85,25 @@ impl Random {
 }
 
 #[test]
-fn formatted_values_are_parsed_back() {
-    for seed in 0..2_000 {
-        let mut random = Random(seed);
-        let groups = Vec::from_iter((0..=random.below(3)).map(|_| random.group()));
-        let causes = &groups[0].causes;
-        assert_eq!(parse(&join(causes), &feeds()), *causes, "seed {seed}");
-        assert_eq!(parse_groups(&join(&groups), &feeds()), groups, "seed {seed}");
-    }
-}
-
-#[test]
-fn parsing_keeps_any_text() {
-    let pieces = [
-        "; x",
-        "; 1 of 2 cluster(s): x",
-        "; 01 of +2 cluster(s): x",
-        "; and 0 more cause(s)",
-        "; and 2 more cause(s)",
-        "; Deployment shop/web",
-        "; nothing is delivered yet",
-        ": x",
-        " x",
-        " (a, …)",
-        " ()",
-        " (`tombolo join --allow-all` lets the deployer grant them)",
-        ALLOW,
-        NOT_READY,
-        ")",
-    ];
-    for seed in 0..2_000 {
-        let message = format!("x{}", Random(seed).text(&pieces));
-        assert_eq!(join(&parse(&message, &feeds())), message);
-        assert_eq!(join(&parse_groups(&message, &feeds())), message);
-    }
-}
-
-/// Released agents and controllers write these, so they are spelled out.
-#[test]
-fn released_wordings_are_understood() {
-    let two = Remedy::Allow(["a/b", "c"].map(str::to_owned).into());
-    for (text, reason, remedy) in [
-        ("the cluster is not known", Some(Reason::ClusterUnknown), None),
-        (
-            "the cluster is not ready (Ready is False)",
-            Some(Reason::ClusterNotReady("False".to_owned())),
-            None,
-        ),
-        (
-            "edits are waiting for an incomplete change set",
-            Some(Reason::ChangeSetIncomplete),
-            None,
-        ),
-        ("nothing is delivered yet", Some(Reason::NothingDelivered), None),
-        (
-            "the latest generation is not applied yet",
-            Some(Reason::Outdated),
-            None,
-        ),
-        (
-            "[failed to apply a; b, timeout]",
-            Some(other("[failed to apply a; b, timeout]")),
-            None,
-        ),
-        (
-            "no (grant it with `tombolo join --allow a/b` or `--allow-all`)",
-            Some(other("no")),
-            Some(Remedy::allow("a/b")),
-        ),
-        (
-            "no (`tombolo join --allow-all` lets the deployer grant them)",
-            Some(other("no")),
-            Some(Remedy::AllowAll),
-        ),
-        (
-            "the deployer needs `tombolo join --allow c` or `--allow-all`: no",
-            None,
-            Some(Remedy::allow("c")),
-        ),
-        (
-            "the deployer needs `tombolo join --allow-all`: no",
-            None,
-            Some(Remedy::AllowAll),
-        ),
-        (
-            "`tombolo join --allow c`; Job x: `tombolo join --allow a/b`",
-            None,
-            Some(two),
-        ),
-        (
-            "no (grant it with `tombolo join --allow ap…",
-            None,
-            Some(Remedy::AllowAll),
-        ),
-    ] {
-        let reason = reason.unwrap_or_else(|| Reason::NeedsPermission(text.to_owned()));
-        let cause = Cause {
-            remedy,
-            ..reason.into()
-        };
-        assert_eq!(parse(text, &feeds()), std::slice::from_ref(&cause));
-        let message = format!("3 of 4 cluster(s): {text} (a, b, …)");
-        let group = Group::new(vec![cause], (3, 4), vec!["a".to_owned(), "b".to_owned()]);
-        assert_eq!(parse_groups(&message, &feeds()), [group]);
-    }
-}
-
-#[test]
-fn the_schedulers_warning_is_a_cause_of_its_own() {
-    let message = "bound to 2 cluster(s); no subscriber of the selected clusters has a weight above 0, so replicas \
-                   are not divided: each cluster gets all of them";
-    let reasons = Vec::from_iter(parse(message, &[]).into_iter().map(|it| it.reason));
-    assert_eq!(reasons, [other("bound to 2 cluster(s)"), Reason::Undivided]);
-}
-
-#[test]
-fn stored_causes_need_no_parser() {
+fn stored_causes_are_read_back() {
     for seed in 0..200 {
         let mut random = Random(seed);
         let (written, mut condition) = ([random.group(), vec![random.cause()].into()], json!({}));
         set(&mut condition, &written);
-        assert_eq!(groups(&condition, &[]), written, "seed {seed}");
+        assert_eq!(groups(&condition), written, "seed {seed}");
         set(&mut condition, &[Group::default()]);
         assert_eq!(condition, json!({"message": ""}));
     }
+}
+
+#[test]
+fn a_message_without_values_is_one_cause() {
+    let message =
+        "1 of 2 cluster(s): the cluster is paused (a); 1 of 2 cluster(s): Deployment shop/web: denied (b)";
+    let whole = vec![Cause::from(other(message))];
+    assert_eq!(Message::Text(message.to_owned()).causes(), whole);
+    assert_eq!(groups(&json!({"message": message})), [Group::from(whole)]);
+    assert!(groups(&json!({})).is_empty());
 }
 
 #[test]
@@ -215,7 +111,7 @@ fn stale_unknown_and_oversized_causes_give_way_to_the_message() {
     for stored in [json!("Paused"), json!("FromANewerAgent"), json!(7)] {
         let causes = json!([{"causes": [{"reason": {"type": stored}}]}]);
         let condition = json!({"message": "denied", "causeGroups": causes});
-        assert_eq!(groups(&condition, &[])[0].causes, [other("denied").into()]);
+        assert_eq!(groups(&condition)[0].causes, [other("denied").into()]);
     }
     let ([mut object, ..], mut condition) = (feeds(), json!({}));
     object.api_version = "v".repeat(40_000);

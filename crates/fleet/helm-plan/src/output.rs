@@ -1,7 +1,7 @@
 //! Interprets Helm's errors. Every failure is exit code 1 with a message, so this is the only module that matches on
 //! text.
 
-use fleet_api::cause::Cause;
+use fleet_api::cause::{Cause, Reason};
 use fleet_api::names::{AGENT, APP_DEPLOYER, SYSTEM_NAMESPACE};
 
 /// The maximum length of an error or of notes in a status, in bytes.
@@ -31,17 +31,36 @@ pub fn error(stdout: &str, stderr: &str) -> String {
 /// Prefixes an API server error with the flag that grants the missing permission. The hint comes first because a
 /// Subscription shows only the start.
 pub fn with_remedy(error: &str) -> String {
+    explain(error).to_string()
+}
+
+/// Returns the cause for a release's message, with the remedy for the API server error that it quotes.
+pub(crate) fn cause(message: &str) -> Cause {
+    let remedy = explain(message).remedy;
+    let reason = match remedy {
+        Some(_) => Reason::NeedsPermission(message.to_owned()),
+        None => Reason::Other(message.to_owned()),
+    };
+    Cause {
+        object: None,
+        reason,
+        remedy,
+    }
+}
+
+fn explain(error: &str) -> Cause {
     let text = truncate(error);
     if let Some(bounds) = fleet_api::teams::explain_denial(error) {
-        return format!("{bounds}: {text}");
+        return Reason::Other(format!("{bounds}: {text}")).into();
     }
     if let Some((namespace, name)) = denied_tenant(error) {
-        return format!(
+        return Reason::Other(format!(
             "ServiceAccount {namespace}/{name} may not do this; bind it to a role that allows it: {text}"
-        );
+        ))
+        .into();
     }
     if error.contains("permissions not currently held") {
-        return Cause::needs_permission(None, &text).to_string();
+        return Cause::needs_permission(None, &text);
     }
     let denied = error.split(" cannot ").skip(1).find_map(|rest| {
         let (resource, rest) = rest
@@ -51,8 +70,8 @@ pub fn with_remedy(error: &str) -> String {
         Some(format!("{}/{resource}", rest.split_once('"')?.0))
     });
     match denied {
-        Some(kind) => Cause::needs_permission(Some(kind.trim_start_matches('/')), &text).to_string(),
-        None => text,
+        Some(kind) => Cause::needs_permission(Some(kind.trim_start_matches('/')), &text),
+        None => Reason::Other(text).into(),
     }
 }
 
@@ -175,7 +194,9 @@ mod tests {
                 "ServiceAccount shop/ci may not",
             ),
         ] {
-            assert!(with_remedy(error).contains(flag), "{}", with_remedy(error));
+            let message = with_remedy(error);
+            assert!(message.contains(flag), "{message}");
+            assert_eq!(cause(&message), explain(error));
         }
         assert_eq!(with_remedy("it cannot be"), "it cannot be");
     }

@@ -14,7 +14,7 @@ use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use crate::command::Operation;
-use crate::output::truncate;
+use crate::output::{self, truncate};
 use crate::spec::{self, Target};
 use crate::stored::StoredRevision;
 
@@ -25,13 +25,20 @@ const MAX_QUOTED_ERRORS: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
     /// It is waiting, for the given reason.
-    Waiting(String),
+    Waiting(Reason),
     /// Helm is working on it.
     Running(Operation),
     /// It is in the desired state.
     Deployed,
     /// It is not in the desired state, although an earlier revision may still be running.
     Failed(Failure),
+}
+
+impl State {
+    /// Returns the state of waiting for a reason that is only text.
+    pub fn waiting(reason: impl Into<String>) -> Self {
+        Self::Waiting(Reason::Other(reason.into()))
+    }
 }
 
 /// The reason why a release is not in the desired state.
@@ -78,8 +85,12 @@ pub fn release(
         }
     }
     let info = stored.map(|it| it.info.clone()).unwrap_or_default();
+    let waiting;
     let (phase, description) = match state {
-        State::Waiting(message) => (info.status.as_str(), message.as_str()),
+        State::Waiting(reason) => {
+            waiting = reason.to_string();
+            (info.status.as_str(), waiting.as_str())
+        }
         State::Running(Operation::Install | Operation::PostInstall) => INSTALLING,
         State::Running(Operation::Upgrade | Operation::Rollback(_)) => UPGRADING,
         State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
@@ -268,10 +279,11 @@ fn quote_each(entries: &[Entry], messages: impl Fn(&Entry) -> &Vec<String>) -> S
 
 fn cause_of(entry: &Entry) -> Option<Cause> {
     let being = |action: &str| Reason::Unavailable(format!("is being {action}")).into();
-    let mut cause = match &entry.state {
+    let mut cause: Cause = match &entry.state {
         State::Deployed => return None,
+        State::Waiting(reason) => reason.clone().into(),
         // The message is redacted, so nothing that is taken from it reveals a secret value.
-        State::Waiting(message) | State::Failed(Failure { message, .. }) => Cause::from_text(message),
+        State::Failed(failure) => output::cause(&failure.message),
         State::Running(Operation::Install | Operation::PostInstall) => being("installed"),
         State::Running(Operation::Upgrade) => being("upgraded"),
         State::Running(Operation::Test) => being("tested"),
@@ -405,7 +417,8 @@ mod tests {
 
     #[test]
     fn a_failure_names_its_chart_and_remedy() {
-        let denied = Cause::needs_permission(Some("nodes"), "denied");
+        let error = r#"User "u" cannot get resource "nodes" in API group "" at the cluster scope"#;
+        let denied = Cause::needs_permission(Some("nodes"), error);
         let chart = json!({"namespace": "team", "name": "web"});
         let object = Some(apps::ChartReference::view(&chart).feed());
         let entry = Entry {

@@ -348,7 +348,7 @@ fn applications(
             .collect();
         let scheduled = condition(subscription, SCHEDULED_CONDITION);
         let status = if let Some(cause) = distribution::status::blocked(subscription, bases) {
-            Health::Error.status("Not updated").note(cause)
+            Health::Error.status("Not updated").note(cause.to_string())
         } else if !is_failing && let Some(pause) = Pause::all(subscription, member).pop() {
             Health::Warning.status("Paused").note(pause.to_string())
         } else if let Some(cause) = causes.first() {

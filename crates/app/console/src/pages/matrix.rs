@@ -39,12 +39,12 @@ fn with_own_causes(feeds: &[Feed], mut states: Vec<FeedState>) -> Vec<FeedState>
 
 /// An agent reports the failures of all objects in one message, of which a cell shows only its own.
 fn feed_cause(feed: &Feed, message: &Message) -> Message {
-    let causes = message.causes(std::slice::from_ref(feed));
+    let causes = message.causes();
     let mut text = match causes.iter().find(|it| it.blames(feed)) {
         Some(own) if own.reason == Reason::Paused => return Reason::Paused.into(),
         None if causes == [Cause::from(Reason::Paused)] => return Reason::Paused.into(),
         Some(own) => own.headline(),
-        None if causes.first().is_some_and(Cause::has_subject) => {
+        None if causes.first().is_some_and(|it| it.object.is_some()) => {
             "is not applied; see the problems".to_owned()
         }
         None => message.to_string(),
@@ -352,15 +352,17 @@ mod tests {
     #[test]
     fn cell_shows_only_its_own_truncated_cause() {
         let feed = |kind: &str| Feed::from_value(&json!({"kind": kind, "name": "a"}));
-        let feed_cause =
-            |feed: &Feed, text: &str| feed_cause(feed, &Message::Text(text.to_owned())).to_string();
-        let both = format!("ClusterRole a: refused; Role a: {}", "é".repeat(500));
-        assert_eq!(feed_cause(&feed("ClusterRole"), &both), "refused");
-        assert_eq!(feed_cause(&feed("Role"), &both), "é".repeat(MAX_CAUSE) + "…");
+        let shown = |kind: &str, message: &Message| feed_cause(&feed(kind), message).to_string();
+        let both = Message::Causes(vec![
+            Cause::about(feed("ClusterRole"), Reason::Other("refused".to_owned())),
+            Cause::about(feed("Role"), Reason::Other("é".repeat(500))),
+        ]);
+        assert_eq!(shown("ClusterRole", &both), "refused");
+        assert_eq!(shown("Role", &both), "é".repeat(MAX_CAUSE) + "…");
+        assert_eq!(shown("Service", &both), "is not applied; see the problems");
         assert_eq!(
-            feed_cause(&feed("Service"), &both),
-            "is not applied; see the problems"
+            shown("Job", &Message::Text("has failed".to_owned())),
+            "has failed"
         );
-        assert_eq!(feed_cause(&feed("Job"), "has failed"), "has failed");
     }
 }

@@ -181,6 +181,7 @@ pub(super) fn section(report: &Report, snapshot: &Snapshot, location: &Location)
 mod tests {
     use std::sync::Arc;
 
+    use fleet_api::cause::{self, Cause, Reason};
     use jiff::{SignedDuration, Timestamp};
     use serde_json::json;
 
@@ -189,20 +190,19 @@ mod tests {
     #[test]
     fn unavailable_is_an_error_after_the_grace_period_unless_rolling_out() {
         let (early, late) = (SignedDuration::from_secs(15), SignedDuration::from_mins(10));
-        for (age, phase, message, expected) in [
-            (early, "Complete", "starting", "Updating"),
-            (late, "Complete", "starting", "Not available"),
-            (late, "Progressing", "nothing is delivered yet", "Updating"),
-            (late, "Failed", "nothing is delivered yet", "Not available"),
-            (
-                early,
-                "Progressing",
-                "forbidden (`tombolo join --allow a/b`)",
-                "Not available",
-            ),
+        let starting = || Cause::from(Reason::Other("starting".to_owned()));
+        let forbidden = Cause::needs_permission(Some("a/b"), "forbidden");
+        for (age, phase, cause, expected) in [
+            (early, "Complete", starting(), "Updating"),
+            (late, "Complete", starting(), "Not available"),
+            (late, "Progressing", Reason::NothingDelivered.into(), "Updating"),
+            (late, "Failed", Reason::NothingDelivered.into(), "Not available"),
+            (early, "Progressing", forbidden, "Not available"),
         ] {
             let metadata = json!({"namespace": "n", "name": "a"});
-            let available = json!({"type": "Available", "status": "False", "message": message, "lastTransitionTime": "1970-01-01T00:00:00Z"});
+            let mut available =
+                json!({"type": "Available", "status": "False", "lastTransitionTime": "1970-01-01T00:00:00Z"});
+            cause::set(&mut available, &[vec![cause].into()]);
             let status = json!({"bindingClusters": ["m/c"], "conditions": [available]});
             let snapshot = Snapshot {
                 subscriptions: vec![Arc::new(
@@ -218,7 +218,7 @@ mod tests {
             assert_eq!(
                 app_status(&report.subscriptions[0], &report).text,
                 expected,
-                "{phase} {message}"
+                "{phase} {available}"
             );
         }
     }

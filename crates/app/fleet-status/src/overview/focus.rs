@@ -60,7 +60,7 @@ fn narrow_subscription(
     let states = distribution::status::feed_states(subscription, &feeds, cluster, &own_descriptions);
     let group = |causes| Group::new(causes, (1, 1), vec![meta::name(cluster).to_owned()]);
     let blocked = distribution::status::blocked(subscription, bases);
-    let mut causes = Vec::from_iter(blocked.map(|it| group(Message::Text(it.to_owned()).causes(&feeds))));
+    let mut causes = Vec::from_iter(blocked.map(|it| group(it.causes())));
     // What the cluster says about all its objects is the cause of each of them, and is listed once.
     let mut unapplied = Vec::from_iter(
         own_descriptions
@@ -68,7 +68,7 @@ fn narrow_subscription(
             .filter_map(|it| distribution::status::unapplied(it)),
     );
     unapplied.dedup();
-    let unapplied = Vec::from_iter(unapplied.iter().flat_map(|it| it.causes(&feeds)));
+    let unapplied = Vec::from_iter(unapplied.iter().flat_map(Message::causes));
     let mut statuses = Vec::new();
     // Without the cluster's conditions, these are what it last reported.
     let reported =
@@ -87,7 +87,7 @@ fn narrow_subscription(
         status["feedStatusDetails"] = json!([{"clusterId": fleet_api::clusters::ManagedCluster::view(cluster).spec().cluster_id(), "available": available}]);
         statuses.push(status);
         for message in state.cause.into_iter().chain(last.cause) {
-            let mut own = message.causes(&feeds);
+            let mut own = message.causes();
             let is_about_feed = |it: &Cause| {
                 it.object.is_none() && matches!(it.reason, Reason::Other(_) | Reason::Unavailable(_))
             };

@@ -15,7 +15,7 @@ pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut V
         if scheduled["status"] != "True" {
             continue;
         }
-        let mut causes = cause::groups(scheduled, &[]).into_iter().flat_map(|it| it.causes);
+        let mut causes = cause::groups(scheduled).into_iter().flat_map(|it| it.causes);
         if let Some(cause) = causes.find(|it| it.reason == Reason::Undivided) {
             problems.push(warning(
                 "Undivided",
@@ -73,12 +73,13 @@ fn warning(reason: &'static str, subscription: &Value, phrase: &str, cause: &str
 mod tests {
     use std::sync::Arc;
 
-    use fleet_api::cause::UNDIVIDED_MESSAGE;
     use serde_json::json;
 
     use super::*;
 
-    fn summaries(message: &str, bound: &[&str]) -> Vec<String> {
+    fn summaries(reason: Reason, bound: &[&str]) -> Vec<String> {
+        let mut scheduled = json!({"type": "Scheduled", "status": "True"});
+        cause::set(&mut scheduled, &[vec![reason.into()].into()]);
         let cluster = |name: &str, env: &str| {
             Arc::new(
                 json!({"metadata": {"namespace": name, "name": name, "labels": {"env": env}},
@@ -87,7 +88,7 @@ mod tests {
         };
         let subscription = json!({"metadata": {"namespace": "shop", "name": "app"},
             "spec": {"subscribers": [{"clusterAffinity": {"matchLabels": {"env": "prod"}}}]},
-            "status": {"bindingClusters": bound, "conditions": [{"type": "Scheduled", "status": "True", "message": message}]}});
+            "status": {"bindingClusters": bound, "conditions": [scheduled]}});
         let snapshot = Snapshot {
             scope: Scope::Subscriptions,
             clusters: Some(vec![cluster("a", "prod"), cluster("b", "test")]),
@@ -101,13 +102,14 @@ mod tests {
 
     #[test]
     fn warns_of_undivided_replicas_and_of_selected_clusters_that_are_cordoned() {
-        assert_eq!(summaries("", &["a/a"]), [""; 0]);
+        let bound = || Reason::Other("bound".to_owned());
+        assert_eq!(summaries(bound(), &["a/a"]), [""; 0]);
         assert_eq!(
-            summaries(UNDIVIDED_MESSAGE, &["a/a"]),
+            summaries(Reason::Undivided, &["a/a"]),
             ["Subscription shop/app is not divided"]
         );
         assert_eq!(
-            summaries("", &[]),
+            summaries(bound(), &[]),
             ["Subscription shop/app is not bound to cordoned a"]
         );
     }

@@ -162,18 +162,13 @@ fn condition_problem(
 ) -> Problem {
     let (kind, name) = (meta::kind(object), qualified_name(object));
     let summary = format!("{kind} {name} {phrase}");
-    let lines = Vec::from_iter(groups(object, condition).iter().flat_map(lines));
+    let lines = Vec::from_iter(cause::groups(condition).iter().flat_map(lines));
     Problem {
         since: transition_time(condition),
         causes: lines.iter().map(ToString::to_string).collect(),
         cause_values: lines.into_iter().map(|it| (it.to_string(), it.causes)).collect(),
         ..Problem::new(severity, reason, kind, vec![name], summary)
     }
-}
-
-/// Returns the causes in an object's condition, with their clusters.
-pub(super) fn groups(object: &Value, condition: &Value) -> Vec<cause::Group> {
-    cause::groups(condition, &Feed::all_from_spec(object))
 }
 
 /// Gives each object's error a line of its own.
@@ -204,9 +199,9 @@ fn is_at_a_gate(rollout: &Value) -> bool {
 }
 
 /// Whether all that is unavailable are feeds that some clusters have not been given.
-fn lacks_only_new_feeds(subscription: &Value, available: &Value) -> bool {
+fn lacks_only_new_feeds(available: &Value) -> bool {
     let (groups, undelivered) = (
-        groups(subscription, available),
+        cause::groups(available),
         cause::Reason::Unavailable(cause::NOT_DELIVERED.to_owned()),
     );
     !groups.is_empty()
@@ -291,7 +286,7 @@ fn problem(
         }
         return (applied["status"] == "False").then(|| error("NotApplied", "is not fully applied", applied));
     }
-    if rollout.is_some_and(is_at_a_gate) && lacks_only_new_feeds(subscription, available) {
+    if rollout.is_some_and(is_at_a_gate) && lacks_only_new_feeds(available) {
         let phrase = "has objects that wait for their wave";
         return Some(condition_problem(
             Severity::Warning,
@@ -317,7 +312,7 @@ fn unavailable(
         cluster_counts(subscription),
     );
     let error = |reason, phrase| condition_problem(Severity::Error, reason, subscription, phrase, available);
-    let groups = groups(subscription, available);
+    let groups = cause::groups(available);
     let causes = Vec::from_iter(groups.iter().flat_map(|it| &it.causes).map(|it| &it.reason));
     let is_away = |it: &&cause::Reason| matches!(it, ClusterNotReady(_) | Paused);
     if causes.contains(&&Paused) && causes.iter().all(is_away) {

@@ -1,5 +1,6 @@
 //! Reports of small fleets, built object by object.
 
+use fleet_api::cause::{self, Cause, Group, Reason};
 use fleet_api::feed::Feed;
 use serde_json::json;
 
@@ -39,7 +40,7 @@ fn fleet(broken: &[&str]) -> Snapshot {
         "spec": {"feeds": [web()]},
         "status": {
             "bindingClusters": ["ns-a/a", "ns-b/b"], "completedReleases": 2 - broken.len(), "aggregatedStatuses": [feed],
-            "conditions": [cond("Applied", "True", ""), cond("Available", available, "1 of 2: x; y (a); 1 of 2: z (b)")],
+            "conditions": [cond("Applied", "True", ""), cond("Available", available, "x; y")],
         },
     });
     Snapshot {
@@ -156,42 +157,43 @@ fn a_subscription_without_feeds_is_a_warning() {
 
 #[test]
 fn a_missing_permission_becomes_a_complete_command() {
-    let missing =
-        |it: &str| format!("X x: may not get (grant it with `tombolo join --allow {it}` or `--allow-all`)");
+    let missing = |it: &str| Cause::needs_permission(Some(it), "denied");
     let all = "--allow-all";
-    for (cause, clusters, context, flags) in [
-        (missing("a.io/bs"), "b, a", "b", &[all, "--allow a.io/bs"][..]),
+    for (causes, clusters, context, flags) in [
         (
-            ["nodes", "a.io/bs", "nodes"].map(missing).join("; "),
-            "a",
+            vec![missing("a.io/bs")],
+            &["b", "a"][..],
+            "b",
+            &[all, "--allow a.io/bs"][..],
+        ),
+        (
+            ["nodes", "a.io/bs", "nodes"].map(missing).to_vec(),
+            &["a"],
             "a",
             &[all, "--allow a.io/bs --allow nodes"],
         ),
         (
             ["nodes", "rbac.authorization.k8s.io/clusterroles"]
                 .map(missing)
-                .join("; "),
-            "a",
+                .to_vec(),
+            &["a"],
             "a",
             &[all],
         ),
+        (vec![Cause::needs_permission(None, "denied")], &["a"], "a", &[all]),
+        (vec![missing("a b")], &["unknown"], "CONTEXT", &[all]),
         (
-            "the deployer needs `tombolo join --allow-all`: no".to_owned(),
-            "a",
-            "a",
-            &[all],
+            vec![Reason::Other("is invalid".to_owned()).into()],
+            &["a"],
+            "",
+            &[],
         ),
-        ("cut at `tombolo join --allow no…".to_owned(), "a", "a", &[all]),
-        (missing("a b"), "unknown", "CONTEXT", &[all]),
-        ("X x: is invalid".to_owned(), "a", "", &[]),
     ] {
-        let mut snapshot = fleet(&["a", "b"]);
-        let available = cond(
-            "Available",
-            "False",
-            &format!("2 of 2 cluster(s): {cause} ({clusters})"),
+        let (mut snapshot, cause) = (fleet(&["a", "b"]), cause::join(&causes));
+        edit(
+            &mut snapshot,
+            unavailable_because(&[in_clusters(causes, clusters)]),
         );
-        edit(&mut snapshot, json!({"status": {"conditions": [available]}}));
         let command =
             |it| format!("tombolo join --print-rights {it} | kubectl --context {context} apply -f -");
         assert_eq!(
@@ -242,7 +244,7 @@ fn a_rollback_is_suggested_once_a_pod_fails_or_a_minute_has_passed() {
         json!([{
             "severity": "Error", "reason": "NotAvailable", "kind": "Subscription", "objects": ["default/web"],
             "summary": "Subscription default/web is not available in 2 of 2 clusters", "since": START,
-            "causes": ["1 of 2: x; y (a)", "1 of 2: z (b)"],
+            "causes": ["x; y"],
             "pods": [{"feed": "Deployment shop/web", "clusters": ["a", "b"], "namespace": "shop", "pod": "p",
                 "container": "app", "reason": "ImagePullBackOff", "message": "m"}],
             "hints": [{"purpose": "Roll back", "command": undo[0]}],
@@ -669,8 +671,26 @@ fn reports_retained_clusters_and_successors_when_unschedulable() {
     );
 }
 
-fn unavailable_because(message: &str) -> Value {
-    json!({"status": {"conditions": [cond("Available", "False", message)]}})
+/// Returns causes in some of two clusters.
+fn in_clusters(causes: Vec<Cause>, clusters: &[&str]) -> Group {
+    Group::new(
+        causes,
+        (clusters.len(), 2),
+        clusters.iter().map(|it| (*it).to_owned()).collect(),
+    )
+}
+
+fn unavailable_because(groups: &[Group]) -> Value {
+    let mut available = cond("Available", "False", "");
+    cause::set(&mut available, groups);
+    json!({"status": {"conditions": [available]}})
+}
+
+fn no_replicas() -> Cause {
+    Cause::about(
+        Feed::from_value(&web()),
+        Reason::Unavailable("has 0 of 2 replicas ready".to_owned()),
+    )
 }
 
 #[test]
@@ -679,9 +699,9 @@ fn failures_come_before_deliveries_and_equal_causes_are_one_entry() {
     let template = snapshot.subscriptions.remove(0);
     for index in (0..40).rev() {
         let cause = match index {
-            37 => "Deployment shop/web has 0 of 2 replicas ready",
-            38.. => "the webhook is down",
-            _ => "nothing is delivered yet",
+            37 => no_replicas(),
+            38.. => Reason::Other("the webhook is down".to_owned()).into(),
+            _ => Reason::NothingDelivered.into(),
         };
         snapshot.subscriptions.insert(0, template.clone());
         edit(
@@ -690,7 +710,7 @@ fn failures_come_before_deliveries_and_equal_causes_are_one_entry() {
         );
         edit(
             &mut snapshot,
-            unavailable_because(&format!("1 of 2 cluster(s): {cause} (c{index})")),
+            unavailable_because(&[in_clusters(vec![cause], &[&format!("c{index}")])]),
         );
     }
     let entries = |snapshot: &Snapshot| {
@@ -717,18 +737,19 @@ fn failures_come_before_deliveries_and_equal_causes_are_one_entry() {
 
 #[test]
 fn an_outage_or_a_pause_does_not_hide_a_known_failure() {
-    let failure = "; 1 of 2 cluster(s): Deployment shop/web has 0 of 2 replicas ready (b)";
-    for (ready, cause, state) in [
-        ("Unknown", "not ready (Ready is Unknown)", "ClustersNotReady"),
-        ("True", "paused", "Paused"),
+    for (ready, reason, state) in [
+        (
+            "Unknown",
+            Reason::ClusterNotReady("Unknown".to_owned()),
+            "ClustersNotReady",
+        ),
+        ("True", Reason::Paused, "Paused"),
     ] {
-        for (more, state) in [("", state), (failure, "NotAvailable")] {
+        let groups = [reason.into(), no_replicas()].map(|it| in_clusters(vec![it], &["b"]));
+        for (groups, state) in [(&groups[..1], state), (&groups[..], "NotAvailable")] {
             let mut snapshot = fleet(&["b"]);
             snapshot.clusters = Some(vec![cluster("a", "True"), cluster("b", ready)]);
-            edit(
-                &mut snapshot,
-                unavailable_because(&format!("1 of 2 cluster(s): the cluster is {cause} (b){more}")),
-            );
+            edit(&mut snapshot, unavailable_because(groups));
             let report = report(&snapshot);
             assert_eq!(
                 (report.subscriptions[0].state, report.healthy),
@@ -745,12 +766,11 @@ fn an_outdated_agent_is_one_error_that_hides_no_other() {
         (None, &["AgentUnsupported"][..]),
         (Some("no quota"), &["AgentUnsupported", "NotAvailable"]),
     ] {
-        let (mut snapshot, mut causes) = (fleet(&["a"]), distribution::status::Causes::default());
-        causes.add(outdated, "a");
-        if let Some(failure) = failure {
-            causes.add(failure, "b");
-        }
-        edit(&mut snapshot, unavailable_because(&causes.to_text(2)));
+        let group =
+            |text: &str, cluster| in_clusters(vec![Reason::Other(text.to_owned()).into()], &[cluster]);
+        let (mut snapshot, mut groups) = (fleet(&["a"]), vec![group(outdated, "a")]);
+        groups.extend(failure.map(|it| group(it, "b")));
+        edit(&mut snapshot, unavailable_because(&groups));
         Arc::make_mut(&mut snapshot.clusters.as_mut().unwrap()[0])["status"]["agentVersion"] =
             json!("tombolo/0.5.0");
         assert_eq!(reasons(&snapshot), expected);
@@ -787,17 +807,22 @@ fn a_pause_names_its_user_its_start_and_an_agent_that_ignores_it() {
 #[test]
 fn each_error_of_a_cluster_is_listed_once_and_whole() {
     let names = ["x", "y", "z"];
-    let errors = names.map(|it| format!("Role {it}: {}", it.repeat(400)));
     let feeds = names.map(|it| json!({"apiVersion": "v1", "kind": "Role", "name": it}));
-    let (mut snapshot, mut causes) = (fleet(&["a"]), distribution::status::Causes::default());
-    causes.add(&errors.join("; "), "a");
+    let errors = feeds.each_ref().map(Feed::from_value).map(|feed| {
+        let error = Reason::Other(feed.name.repeat(400));
+        Cause::about(feed, error)
+    });
+    let mut snapshot = fleet(&["a"]);
     edit(&mut snapshot, json!({"spec": {"feeds": feeds}}));
-    edit(&mut snapshot, unavailable_because(&causes.to_text(1)));
+    let group = Group::new(errors.to_vec(), (1, 1), vec!["a".to_owned()]);
+    edit(&mut snapshot, unavailable_because(&[group]));
     let expected = errors.each_ref().map(|it| format!("1 of 1 cluster(s): {it} (a)"));
     assert_eq!(report(&snapshot).problems[0].causes, expected);
+    let mut applied = cond("Applied", "False", "");
+    cause::set(&mut applied, &[errors.to_vec().into()]);
     let description = json!({
         "metadata": {"namespace": "ns-a", "labels": {fleet_api::labels::SUBSCRIPTION_UID: "u"}},
-        "status": {"phase": "Failure", "reason": errors.join("; "), "conditions": []},
+        "status": {"phase": "Failure", "reason": applied["message"], "conditions": [applied]},
     });
     focus(&mut snapshot, cluster("a", "True"), &[], &[Arc::new(description)]);
     let problem = report(&snapshot).problems.remove(0);

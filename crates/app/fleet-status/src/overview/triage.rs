@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleet_api::cause::{Cause, Reason};
+use fleet_api::cause::{Cause, Reason, groups};
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::{kstatus, reasons};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use super::subscriptions::groups;
 use super::{Hint, PodCause, Problem, condition, examples};
 
 /// How long objects may be unavailable with no known error.
@@ -24,7 +23,7 @@ pub(super) fn awaits_only_delivery(subscription: &Value) -> bool {
             Reason::NothingDelivered | Reason::Outdated | Reason::Unreported | Reason::Pending
         )
     };
-    let groups = groups(subscription, condition(subscription, reasons::AVAILABLE));
+    let groups = groups(condition(subscription, reasons::AVAILABLE));
     !groups.is_empty() && groups.iter().all(|it| it.causes.iter().all(is_pending))
 }
 
@@ -36,7 +35,7 @@ pub(super) fn is_in_progress(
     now: Timestamp,
 ) -> bool {
     let is_refusal = |it: &Cause| it.object.is_some() && matches!(it.reason, Reason::Other(_));
-    let unapplied = groups(subscription, condition(subscription, reasons::APPLIED));
+    let unapplied = groups(condition(subscription, reasons::APPLIED));
     let period = if awaits_only_delivery(subscription) {
         DELIVERY_PERIOD
     } else {

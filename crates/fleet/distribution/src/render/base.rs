@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Description;
 use fleet_api::base_state::{BaseState, Progress};
+use fleet_api::cause::{self, Message};
 use fleet_api::chart_archive;
 use fleet_api::clusters::{ManagedCluster, OUTDATED_AGENT};
 use fleet_api::entry::{Digest, Entry};
@@ -150,8 +151,8 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
     if matches!(view.content, Content::Current) {
         patch_base(view, state.set_progress(&Progress::default()), &mut rest);
     }
-    let blocked = sync_descriptions(view, withheld, &mut rest).err().map(truncate);
-    patch_base(view, state.set_blocked(blocked.as_deref()), &mut rest);
+    let blocked = sync_descriptions(view, withheld, &mut rest).err().map(shorten);
+    patch_base(view, state.set_blocked(blocked.as_ref()), &mut rest);
     // One write of the Base has the annotations that its Descriptions need.
     for action in rest.actions.extract_if(
         ..,
@@ -188,15 +189,16 @@ pub fn is_frozen(clusters: &[Arc<Value>]) -> bool {
 ///
 /// # Errors
 /// Why they cannot be updated now. [`Content::Held`] is not an error.
-fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), String> {
+fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Result<(), Message> {
     if is_frozen(view.overrides.clusters) {
         plan.next = Next::Blocked(OUTDATED_AGENT.to_owned());
-        return Err(OUTDATED_AGENT.to_owned());
+        return Err(Message::Text(OUTDATED_AGENT.to_owned()));
     }
     let base = view.base;
     let feeds = Feed::all_from_spec(base);
     team::admit(view.tenancy, base, &feeds, view.overrides.clusters)
-        .inspect_err(|refusal| plan.next = Next::Blocked(refusal.clone()))?;
+        .inspect_err(|refusal| plan.next = Next::Blocked(refusal.clone()))
+        .map_err(Message::Text)?;
     let found: Vec<(&Feed, Option<Arc<Value>>)> =
         feeds.iter().map(|feed| (feed, (view.template)(feed))).collect();
     if let Some(division) = view.overrides.division {
@@ -207,7 +209,7 @@ fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Res
                 return Ok(());
             };
             plan.push(Action::warning(base, reason, message.clone()));
-            return Err(message.clone());
+            return Err(Message::Text(message.clone()));
         }
     }
     let result = match &view.content {
@@ -225,14 +227,14 @@ fn sync_descriptions(view: &View<'_>, withheld: &[Feed], plan: &mut Plan) -> Res
             };
             render_and_sync(&view, templates, withheld, plan)
         }
-        Content::Waiting(message) => Err(message.clone()),
+        Content::Waiting(message) => Err(Message::Text(message.clone())),
         Content::Held(message) => {
             plan.next = Next::Blocked(message.clone());
             Ok(())
         }
     };
     if let Err(message) = &result {
-        plan.next = Next::Blocked(message.clone());
+        plan.next = Next::Blocked(message.to_string());
     }
     result
 }
@@ -311,16 +313,28 @@ pub(super) fn truncate(mut message: String) -> String {
     message
 }
 
+/// Cuts the reason why a Base is blocked to about [`TEXT_LIMIT`].
+fn shorten(mut message: Message) -> Message {
+    if let Message::Causes(causes) = &mut message {
+        cause::keep_within(causes, TEXT_LIMIT);
+    }
+    message.edit(|text| truncate(text.to_owned()))
+}
+
 /// Deletes the Descriptions and, once they are gone, removes the Base's finalizer.
 fn plan_deletion(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     if !view.descriptions.is_empty() {
         let waiting = if let Content::Waiting(message) = &view.content {
-            Some(message.as_str())
+            Some(Message::Text(message.clone()))
         } else {
-            is_frozen(view.overrides.clusters).then_some(OUTDATED_AGENT)
+            is_frozen(view.overrides.clusters).then(|| Message::Text(OUTDATED_AGENT.to_owned()))
         };
-        patch_base(view, BaseState::of(view.base).set_blocked(waiting), &mut plan);
+        patch_base(
+            view,
+            BaseState::of(view.base).set_blocked(waiting.as_ref()),
+            &mut plan,
+        );
         for description in view
             .descriptions
             .iter()
@@ -345,13 +359,13 @@ fn templates<'a>(
     base: &Value,
     found: &'a [(&'a Feed, Option<Arc<Value>>)],
     plan: &mut Plan,
-) -> Result<Vec<(&'a Feed, &'a Value)>, String> {
+) -> Result<Vec<(&'a Feed, &'a Value)>, Message> {
     let mut templates = Vec::new();
     let mut problems = Vec::new();
     for (feed, template) in found {
         if let Some(blocker) = feed::blocker(feed, template.as_deref()) {
             plan.push(blocker.event(base));
-            problems.push(blocker.note);
+            problems.push(blocker.cause);
         } else if let Some(template) = template.as_deref() {
             templates.push((*feed, template));
         }
@@ -359,7 +373,7 @@ fn templates<'a>(
     if problems.is_empty() {
         Ok(templates)
     } else {
-        Err(problems.join("; "))
+        Err(Message::Causes(problems))
     }
 }
 
@@ -372,7 +386,7 @@ fn render_and_sync(
     mut templates: Vec<(&Feed, &Value)>,
     withheld: &[Feed],
     plan: &mut Plan,
-) -> Result<(), String> {
+) -> Result<(), Message> {
     templates.retain(|(feed, _)| !withheld.contains(feed));
     let rendered = render(view, &templates);
     let is_held = rendered.as_ref().is_err_and(RenderError::is_hold);
@@ -392,7 +406,7 @@ fn render_and_sync(
         let message = error.to_string();
         let reason = reasons::FAILED_APPLYING_OVERRIDES;
         plan.push(Action::warning(view.base, reason, message.clone()));
-        message
+        Message::Text(message)
     })?;
     let charts = desired.iter().find(|it| Description::view(it).is_helm());
     let digest = charts.map(release::digest);
@@ -440,7 +454,7 @@ fn render_and_sync(
         reasons::FAILED_SYNCING_DESCRIPTION,
         message.clone(),
     ));
-    Err(message)
+    Err(Message::Text(message))
 }
 
 pub(super) fn current_generic<'a>(view: &View<'a>) -> Option<&'a Value> {

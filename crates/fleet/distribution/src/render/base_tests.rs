@@ -157,6 +157,12 @@ fn delivers_all_or_nothing() {
         blocked(&world).as_deref(),
         Some("Deployment foo/web in apps/v1 does not exist")
     );
+    let base = world.get(&apps::BASES, NAMESPACE, BASE).unwrap();
+    let causes = BaseState::of(base).blocked_message().unwrap().causes();
+    assert_eq!(
+        causes[0].object,
+        Some(Feed::from_value(&feed("Deployment", "web")))
+    );
     assert!(!reconcile(&world).has_writes());
     add_manifest(&mut world, "Deployment", "web");
     world.apply(&reconcile(&world));

@@ -97,7 +97,7 @@ impl Version {
                     }
                     templates.push((feed.clone(), content_of(&found)));
                 }
-                (blocker, _) => problems.extend(blocker.map(|it| it.note)),
+                (blocker, _) => problems.extend(blocker.map(|it| it.cause.to_string())),
             }
         }
         // An Override that cannot be resolved would fail each cluster only at the progress deadline.

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use fleet_api::apps::Base;
 use fleet_api::base_state::BaseState;
+use fleet_api::cause::Message;
 use fleet_api::labels;
 use machinery::meta;
 use serde_json::Value;
@@ -34,7 +35,7 @@ pub struct BaseRow {
     pub(crate) uid: Box<str>,
     pub subscription_uid: Option<Box<str>>,
     /// Why its Descriptions are not updated.
-    pub(crate) blocked: Option<Box<str>>,
+    pub(crate) blocked: Option<Box<Message>>,
     /// What its Rollout waits for.
     pub(crate) waiting_for: Option<Box<str>>,
     /// Names the finalizers of others.
@@ -77,7 +78,7 @@ impl BaseRow {
                 .into(),
             uid: meta::uid(base).into(),
             subscription_uid: meta::label(base, labels::SUBSCRIPTION_UID).map(Box::from),
-            blocked: BaseState::of(base).blocked().map(Box::from),
+            blocked: BaseState::of(base).blocked_message().map(Box::new),
             waiting_for: BaseState::of(base).waiting_for().map(Box::from),
             finalizers: status::foreign_finalizers(base).map(Box::from),
             feeds,

@@ -4,8 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use fleet_api::cause::{self, Cause, Group, Message, Reason};
-use fleet_api::feed::Feed;
+use fleet_api::cause::{self, Group, Message};
 use jiff::Timestamp;
 use machinery::conditions;
 use serde_json::{Value, json};
@@ -76,7 +75,6 @@ impl Causes {
         &self,
         kind: &str,
         (failure_reason, success_text): (&str, &str),
-        subscription: &Value,
         total: usize,
         now: Timestamp,
     ) -> Value {
@@ -89,30 +87,33 @@ impl Causes {
                 format!("{total} of {total} cluster(s) {success_text}"),
             )
         } else {
-            let feeds = Feed::all_from_spec(subscription);
-            let mut failure = condition(kind, "False", failure_reason, "", now);
-            cause::set(&mut failure, &self.groups(total, |it| it.causes(&feeds)));
-            return failure;
+            return self.listing(condition(kind, "False", failure_reason, "", now), total);
         };
         condition(kind, status, reason, &message, now)
     }
 
     /// Returns a `True` condition if there is any cause, or else `None`.
     pub(super) fn notice(&self, kind: &str, reason: &str, total: usize, now: Timestamp) -> Option<Value> {
-        (!self.0.is_empty()).then(|| condition(kind, "True", reason, &self.to_text(total), now))
+        (!self.0.is_empty()).then(|| self.listing(condition(kind, "True", reason, "", now), total))
+    }
+
+    /// Returns the condition with these causes and their message.
+    fn listing(&self, mut condition: Value, total: usize) -> Value {
+        cause::set(&mut condition, &self.groups(total));
+        condition
     }
 
     /// Lists the most frequent causes, each with its count and its first clusters.
     pub fn to_text(&self, total: usize) -> String {
-        cause::join(&self.groups(total, |it| vec![Reason::Other(it.to_string()).into()]))
+        cause::join(&self.groups(total))
     }
 
-    fn groups(&self, total: usize, causes_of: impl Fn(&Message) -> Vec<Cause>) -> Vec<Group> {
+    fn groups(&self, total: usize) -> Vec<Group> {
         let mut causes: Vec<(&String, &Tally)> = self.0.iter().collect();
         causes.sort_by_key(|(text, tally)| (Reverse(tally.count), *text));
         let mut groups = Vec::from_iter(causes.iter().take(MAX_CAUSES).map(|(_, tally)| {
             Group::new(
-                causes_of(&tally.message),
+                tally.message.causes(),
                 (tally.count, total),
                 tally.examples.clone(),
             )

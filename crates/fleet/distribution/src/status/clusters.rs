@@ -23,7 +23,7 @@ pub(super) struct State<'a> {
     unready: Option<String>,
     /// Whether a Base has edits that are not in its Descriptions.
     is_outdated: bool,
-    blocked: Option<&'a str>,
+    blocked: Option<Message>,
 }
 
 impl<'a> State<'a> {
@@ -45,7 +45,8 @@ impl<'a> State<'a> {
                 .waiting_for
                 .as_deref()
                 .filter(|_| self.descriptions.is_empty());
-            base.blocked.as_deref().or(gate)
+            let gate = gate.map(|it| Message::Text(it.to_owned()));
+            base.blocked.as_deref().cloned().or(gate)
         });
         self
     }
@@ -91,7 +92,7 @@ impl<'a> Group<'a> {
             (report.is_outdated || state.is_outdated).then_some(Reason::Outdated)
         };
         let stale = stale.map(Message::from);
-        let blocked = state.blocked.map(|it| Message::Text(it.to_owned()));
+        let blocked = state.blocked.clone();
         let is_held =
             state.unready.is_some() || state.blocked.is_some() || change_set::is_frozen(subscription);
         let is_failing = !report.is_outdated

@@ -244,11 +244,11 @@ fn states_in(group: &Group<'_>, feeds: &[Feed]) -> Vec<FeedState> {
 
 /// Returns why the hub withholds a Subscription's edits from one cluster. The cluster's Descriptions do not show
 /// that. `bases` are those in the cluster's namespace.
-pub fn blocked<'a>(subscription: &Value, bases: &'a [Arc<Value>]) -> Option<&'a str> {
+pub fn blocked(subscription: &Value, bases: &[Arc<Value>]) -> Option<Message> {
     bases
         .iter()
         .filter(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)))
-        .find_map(|it| BaseState::of(it).blocked())
+        .find_map(|it| BaseState::of(it).blocked_message())
 }
 
 /// Reports in `Applied` and `Available` what the deletion is waiting for.
@@ -438,7 +438,7 @@ impl Aggregate {
             }
             let state = report.cause.as_ref().filter(|_| group.stale.is_none())?;
             let message = match &blocker {
-                Some(blocker) if report.undelivered => Message::Text(blocker.note.clone()),
+                Some(blocker) if report.undelivered => Message::from(blocker.cause.clone()),
                 Some(_) | None => unavailable(feed, state.clone()),
             };
             // The cluster's own cause already covers this, and a line per object would crowd it out.
@@ -467,9 +467,9 @@ impl Aggregate {
         );
         let mut own = vec![
             self.unapplied
-                .condition(reasons::APPLIED, applied, view.subscription, self.bound, now),
+                .condition(reasons::APPLIED, applied, self.bound, now),
             self.unavailable
-                .condition(reasons::AVAILABLE, available, view.subscription, self.bound, now),
+                .condition(reasons::AVAILABLE, available, self.bound, now),
         ];
         if let Some(generation) = generation {
             for condition in &mut own {

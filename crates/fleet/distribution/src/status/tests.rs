@@ -204,7 +204,6 @@ fn status_with(cluster: &str, description_patch: &Value, base: &Value, subscript
 
 #[test]
 fn passes_on_a_deployers_causes_and_does_not_rewrite_pruned_ones() {
-    // A parser would take the quoted Namespace for a second cause.
     let error = "denied; Namespace foo: is full";
     let denied = Cause {
         remedy: Some(cause::Remedy::allow("pods")),

@@ -1,15 +1,13 @@
 //! Stores causes in a condition's `causeGroups`.
 //!
-//! Writers of every release replace a condition as a whole, and only if a standard field differs
-//! ([`machinery::conditions::merge`]). So an older writer drops the field with the message, and a CRD that prunes it causes no
-//! further write. Readers still accept only causes that format to the message.
+//! Writers replace a condition as a whole, and only if a standard field differs ([`machinery::conditions::merge`]). So a CRD
+//! that prunes the field causes no further write. Readers accept only causes that format to the message.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Cause, Clusters, Group, join, parse_groups};
-use crate::feed::Feed;
+use super::{Cause, Clusters, Group, Reason, join};
 
 const FIELD: &str = "causeGroups";
 /// The size limit of the field. A member cluster writes parts of it that the message, and so its limit, omits.
@@ -82,10 +80,14 @@ pub fn set(condition: &mut Value, groups: &[Group]) {
     }
 }
 
-/// Returns the causes of a condition. If it has only a message, `feeds` are the objects to recognize in that.
-pub fn groups(condition: &Value, feeds: &[Feed]) -> Vec<Group> {
+/// Returns the causes of a condition. If it has only a message, that is its one cause.
+pub fn groups(condition: &Value) -> Vec<Group> {
     let message = machinery::json::text(&condition["message"]);
-    stored(condition, message).unwrap_or_else(|| parse_groups(message, feeds))
+    if message.is_empty() {
+        return Vec::new();
+    }
+    let whole = || Group::from(vec![Cause::from(Reason::Other(message.to_owned()))]);
+    stored(condition, message).unwrap_or_else(|| vec![whole()])
 }
 
 /// Returns the stored causes, if this release knows their types and they are those of `message`.

@@ -6,7 +6,7 @@ use machinery::conditions::condition;
 use serde_json::Value;
 
 use super::condition::stored;
-use super::{Cause, Reason, Remedy, SEPARATOR, blames, join, parse, strip_object};
+use super::{Cause, Reason, Remedy, SEPARATOR, join};
 use crate::feed::Feed;
 use crate::reasons::APPLIED;
 
@@ -45,11 +45,11 @@ impl Message {
         }
     }
 
-    /// Returns the causes. `feeds` are the objects to recognize in a text.
-    pub fn causes(&self, feeds: &[Feed]) -> Vec<Cause> {
+    /// Returns the causes. A text is one cause.
+    pub fn causes(&self) -> Vec<Cause> {
         match self {
             Self::Causes(causes) => causes.clone(),
-            Self::Text(text) => parse(text, feeds),
+            Self::Text(text) => vec![Reason::Other(text.clone()).into()],
         }
     }
 
@@ -57,7 +57,8 @@ impl Message {
     pub fn blames(&self, object: &Feed) -> bool {
         match self {
             Self::Causes(causes) => causes.iter().any(|it| it.blames(object)),
-            Self::Text(text) => blames(text, object),
+            // A deployer stores no causes if they are too large.
+            Self::Text(text) => text.contains(&format!("{object}: ")),
         }
     }
 
@@ -99,8 +100,12 @@ impl Cause {
             return self.clone();
         }
         let is_state = matches!(self.reason, Reason::Unavailable(_));
-        let (object, text) =
-            strip_object(&after, self.object.as_slice(), if is_state { " " } else { ": " }).unzip();
+        let separator = if is_state { " " } else { ": " };
+        let (object, text) = self
+            .object
+            .as_ref()
+            .and_then(|it| Some((it, after.strip_prefix(&format!("{it}{separator}"))?)))
+            .unzip();
         let text = text.unwrap_or(&after);
         let without_remedy = self
             .remedy

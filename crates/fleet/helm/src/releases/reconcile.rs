@@ -234,7 +234,7 @@ impl Pass<'_> {
             Ok(outcome) => outcome,
             Err(PassError::Failed(failure)) => self.fail(failure).await,
             Err(PassError::Waiting(reason)) => {
-                self.set_state(State::Waiting(reason));
+                self.set_state(State::waiting(reason));
                 Outcome::Retry
             }
             Err(PassError::Member(error)) => {
@@ -261,7 +261,7 @@ impl Pass<'_> {
     async fn deploy(&mut self) -> Result<Outcome, PassError> {
         let deployer = &self.controller.config.deployer;
         if let Some(reason) = deployer.predecessor_hold(&self.release).await {
-            self.set_state(State::Waiting(reason));
+            self.set_state(State::waiting(reason));
             return Ok(Outcome::After(LOCK_POLL));
         }
         if let Some(release) = Release::of(&self.release).filter(Release::is_stopped) {
@@ -359,7 +359,7 @@ impl Pass<'_> {
                         stored.info.status,
                         desired.timeout.as_secs() * 2
                     );
-                    self.publish(&State::Waiting(reason), Some((target, Some(stored))))
+                    self.publish(&State::waiting(reason), Some((target, Some(stored))))
                         .await?;
                     return Ok(Outcome::After(remaining.min(LOCK_POLL)));
                 }

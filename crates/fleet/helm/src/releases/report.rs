@@ -159,10 +159,9 @@ impl Controller<'_> {
                     text("namespace"),
                     text("name")
                 ),
-                state: record.filter(|_| is_current).map_or_else(
-                    || State::Waiting("not deployed yet".to_owned()),
-                    |it| it.state.clone(),
-                ),
+                state: record
+                    .filter(|_| is_current)
+                    .map_or_else(|| State::waiting("not deployed yet"), |it| it.state.clone()),
                 workloads: Vec::new(),
                 failed_test: record
                     .filter(|_| is_current)
@@ -192,7 +191,7 @@ impl Controller<'_> {
                 state: if meta::is_deleting(release) {
                     state.unwrap_or(State::Running(helm_plan::command::Operation::Uninstall))
                 } else {
-                    State::Waiting("not uninstalled yet".to_owned())
+                    State::waiting("not uninstalled yet")
                 },
                 workloads: Vec::new(),
                 failed_test: None,

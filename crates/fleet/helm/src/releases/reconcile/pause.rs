@@ -77,7 +77,7 @@ impl Pass<'_> {
     pub(super) async fn observe(mut self, pauses: String) -> Outcome {
         let mut record = Record {
             generation: generation(&self.release),
-            state: State::Waiting(Reason::Paused.to_string()),
+            state: State::Waiting(Reason::Paused),
             workloads: Vec::new(),
             retry: None,
             failed_test: None,

@@ -32,7 +32,7 @@ impl Pass<'_> {
             .filter(|it| it.info.status != "uninstalled");
         let why = if release.is_held { "held" } else { "suspended" };
         let Some(stored) = stored else {
-            self.write_status(&State::Waiting(format!("it is {why}")), None)
+            self.write_status(&State::waiting(format!("it is {why}")), None)
                 .await?;
             self.record_with(
                 State::Deployed,
