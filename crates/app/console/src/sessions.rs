@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clock::Env;
+use data_encoding::HEXLOWER;
 use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest as _, Sha256};
 
@@ -19,10 +20,7 @@ pub(crate) fn token(env: &Env) -> String {
 
 /// Tokens are compared by digest, so that timing reveals nothing about them.
 pub(crate) fn digest(token: &str) -> String {
-    Sha256::digest(token)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    HEXLOWER.encode(&Sha256::digest(token))
 }
 
 /// Returns the CSRF token for a session's forms. It does not reveal the session token.

@@ -1,5 +1,6 @@
 //! An object's name in EdgeX, and the name of an imported object in Kubernetes.
 
+use data_encoding::HEXLOWER;
 use edge_api::device::{NAME_ANNOTATION, NAME_LABEL};
 use machinery::{meta, names};
 use serde_json::Value;
@@ -39,6 +40,6 @@ pub fn object_name(pool: &str, name: &str, is_taken: impl Fn(&str) -> bool) -> S
     let words = base_name.split(|letter: char| !letter.is_ascii_alphanumeric());
     let prefix = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
     let hash = Sha256::digest(format!("{pool}/{name}"));
-    let hash: String = hash[..5].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = HEXLOWER.encode(&hash[..5]);
     format!("{}-{hash}", crate::truncate(&prefix, MAX_PREFIX_BYTES))
 }

@@ -2,6 +2,7 @@
 
 use builtin_kinds::Problems;
 use codec::protobuf::{self, QuantityFormatters, Stage};
+use data_encoding::HEXLOWER;
 use machinery::quantity::Quantity;
 use machinery::{ApiResource, Cause, Gvk};
 use serde_json::{Value, json};
@@ -87,7 +88,7 @@ pub(crate) fn pod_validation_errors(template: &Value) -> Vec<Cause> {
 /// Returns a hash of a value as ten hexadecimal digits.
 pub(crate) fn digest(value: &Value) -> String {
     let hash = Sha256::digest(value.to_string());
-    hash[..5].iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&hash[..5])
 }
 
 /// `STEM-SUFFIX`, with the stem cut so that the name has at most `limit` characters.

@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER;
 use machinery::meta;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -45,11 +46,7 @@ impl std::error::Error for InvalidDigest {}
 
 impl Digest {
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        let digits = Sha256::digest(bytes)
-            .into_iter()
-            .flat_map(|byte| [byte >> 4, byte & 15]);
-        let digits = digits.filter_map(|digit| char::from_digit(digit.into(), 16));
-        Self("sha256:".chars().chain(digits).collect())
+        Self(format!("sha256:{}", HEXLOWER.encode(&Sha256::digest(bytes))))
     }
 
     /// Returns the digits without the `sha256:` prefix.

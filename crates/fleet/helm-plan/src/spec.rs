@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use fleet_api::apps::{HelmOptions, HelmRelease};
 use fleet_api::chart_archive;
 use fleet_api::entry::Digest;
@@ -416,7 +417,7 @@ impl DesiredRelease {
 /// Returns 128 bits of a hash, in hexadecimal.
 pub fn digest(value: &Value) -> String {
     let hash = Sha256::digest(value.to_string());
-    hash.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&hash[..16])
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use aws_lc_rs::{agreement, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clock::MutexExt as _;
+use data_encoding::HEXLOWER;
 use fleet_api::entry::Sealed;
 use fleet_api::feed::Feed;
 use fleet_api::secret;
@@ -75,10 +76,7 @@ pub struct PublicKey([u8; KEY_LENGTH]);
 impl PublicKey {
     /// Returns the key's id: the first digits of its SHA-256.
     pub fn id(&self) -> String {
-        let digits: String = Sha256::digest(self.0)
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let digits = HEXLOWER.encode(&Sha256::digest(self.0));
         digits[..ID_LENGTH].to_owned()
     }
 

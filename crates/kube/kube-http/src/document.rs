@@ -1,6 +1,7 @@
 //! Documents that clients cache by `ETag`, and `/version`.
 
 use bytes::Bytes;
+use data_encoding::HEXUPPER;
 use http::header::{ETAG, IF_NONE_MATCH, VARY};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use serde_json::{Value, json};
@@ -13,14 +14,7 @@ use crate::respond;
 pub const GIT_VERSION: &str = "v1.34.1+tombolo";
 
 pub fn etag(document: &str) -> String {
-    let hash = Sha256::digest(document.as_bytes());
-    let mut text = String::with_capacity(hash.len() * 2 + 2);
-    text.push('"');
-    for byte in hash {
-        text.push_str(&format!("{byte:02X}"));
-    }
-    text.push('"');
-    text
+    format!("\"{}\"", HEXUPPER.encode(&Sha256::digest(document)))
 }
 
 /// Responds with a document and its `ETag`, or with 304 if the client has it cached.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use k8s_client::ObjectKey;
 use k8s_client::controller::{Action, Plan};
 use machinery::meta;
@@ -77,11 +78,7 @@ pub(crate) fn plan(
 
 /// 32 hex digits of a text's SHA-256.
 pub(crate) fn digest(text: &str) -> String {
-    Sha256::digest(text)
-        .iter()
-        .take(16)
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    HEXLOWER.encode(&Sha256::digest(text)[..16])
 }
 
 /// `NAME-SUFFIX`, with the name cut so that it is a valid object name.

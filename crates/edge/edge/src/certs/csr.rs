@@ -11,6 +11,7 @@ use clock::{Backoff, Env};
 pub use edge_api::builtin::CSRS;
 use k8s_client::{BoxError, Client};
 use machinery::meta;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -178,11 +179,8 @@ fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 }
 
 pub(super) fn pem(label: &str, der: &[u8]) -> String {
-    let lines: Vec<String> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
-    format!(
-        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-        lines.join("\n")
-    )
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    pem::encode_config(&Pem::new(label, der), config)
 }
 
 #[cfg(test)]

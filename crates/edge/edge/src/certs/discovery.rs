@@ -4,6 +4,7 @@
 use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use data_encoding::HEXLOWER;
 use k8s_client::{BoxError, Client, Connection, ReadLimits, Trust};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -70,8 +71,7 @@ pub(super) fn filter_pinned_cas(bundle: &str, hashes: &[String]) -> Result<Strin
         let der = der?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&der)?;
         let hash = digest::digest(&digest::SHA256, parsed.public_key().raw);
-        let digits: Vec<String> = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        let hash = format!("sha256:{}", digits.concat());
+        let hash = format!("sha256:{}", HEXLOWER.encode(hash.as_ref()));
         if hashes.is_empty() || hashes.iter().any(|pin| pin.eq_ignore_ascii_case(&hash)) {
             pinned_pem.push_str(&super::csr::pem("CERTIFICATE", &der));
         }

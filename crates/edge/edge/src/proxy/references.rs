@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use clock::Backoff;
+use data_encoding::HEXLOWER;
 use edge_policy::references::{self, Kind, Reference};
 use edge_policy::scope::Scope;
 use machinery::selector::FieldSelector;
@@ -143,11 +144,7 @@ impl Proxy {
             )?;
             serde_json::from_slice(&stored.json).ok()
         };
-        let sha256 = |text: &str| {
-            let hash = digest(&SHA256, text.as_bytes());
-            let digits: Vec<_> = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-            digits.concat()
-        };
+        let sha256 = |text: &str| HEXLOWER.encode(digest(&SHA256, text.as_bytes()).as_ref());
         let pod = serde_json::from_slice(&pod.bytes).unwrap_or_default();
         references::referenced_objects(&pod, stored, sha256)
     }

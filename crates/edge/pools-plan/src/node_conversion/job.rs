@@ -1,6 +1,7 @@
 //! Builds and parses the Job that runs `join --edge` or `leave --edge` on a node. It also parses Yurt-Manager's
 //! conversion Jobs.
 
+use data_encoding::HEXLOWER;
 use edge_api::keys::{CONVERSION_NODE_LABEL, NODE_CONVERSION_FINALIZER};
 use machinery::json::items;
 use machinery::meta;
@@ -68,10 +69,7 @@ fn shorten_name(name: &str) -> String {
     if name.len() <= MAX_NAME_LENGTH {
         return name.to_owned();
     }
-    let hash: String = Sha256::digest(name)[..5]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash = HEXLOWER.encode(&Sha256::digest(name)[..5]);
     let start: String = name.chars().take(MAX_NAME_LENGTH - hash.len() - 1).collect();
     format!("{}-{hash}", start.trim_end_matches('.'))
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use data_encoding::HEXLOWER;
 use fleet_api::apps::{ChartReferenceView, Description, HelmChart, HelmRelease};
 use fleet_api::base_state::BaseState;
 use fleet_api::{annotations, apps, finalizers, reasons};
@@ -111,7 +112,7 @@ pub(crate) fn digest(description: &Value) -> String {
     let spec = Description::view(description).spec();
     let content = [spec.charts().json(), spec.raw().json(), spec.chart_raw().json()];
     let hash = Sha256::digest(json!(content).to_string());
-    hash.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&hash)
 }
 
 /// Returns the overridden HelmChart that a HelmRelease was rendered from. Returns `None` unless the Description matches

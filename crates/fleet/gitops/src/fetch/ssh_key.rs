@@ -2,7 +2,7 @@
 
 use aws_lc_rs::encoding::AsBigEndian as _;
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
-use data_encoding::BASE64;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -32,9 +32,7 @@ pub(crate) fn to_openssh(pem: &str) -> Option<String> {
         &1_u32.to_be_bytes(),
         &strings(&[&strings(&[ALGORITHM, public]), &private]),
     ];
-    let label = "OPENSSH PRIVATE KEY";
-    Some(format!(
-        "-----BEGIN {label}-----\n{}\n-----END {label}-----",
-        BASE64.encode(&parts.concat())
-    ))
+    let key = Pem::new("OPENSSH PRIVATE KEY", parts.concat());
+    let text = pem::encode_config(&key, EncodeConfig::new().set_line_ending(LineEnding::LF));
+    Some(text.trim_end().to_owned())
 }

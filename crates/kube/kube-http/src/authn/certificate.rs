@@ -1,11 +1,11 @@
 //! Client certificate authentication. The chain must lead to a trusted CA and be valid now; the subject is the user.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use data_encoding::HEXLOWER;
 use jiff::Timestamp;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -135,10 +135,7 @@ fn parse_chain(
         not_before = not_before.max(to_timestamp(link.validity().not_before, Timestamp::MAX));
         not_after = not_after.min(to_timestamp(link.validity().not_after, Timestamp::MIN));
     }
-    let mut credential = String::from("X509SHA256=");
-    for byte in Sha256::digest(end_entity) {
-        write!(credential, "{byte:02x}").expect("writing to a String cannot fail");
-    }
+    let credential = format!("X509SHA256={}", HEXLOWER.encode(&Sha256::digest(end_entity)));
     let extra = BTreeMap::from([(
         "authentication.kubernetes.io/credential-id".to_owned(),
         vec![credential],

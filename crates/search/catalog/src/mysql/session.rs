@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use data_encoding::HEXLOWER;
 use rustls::ClientConfig;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -286,17 +287,5 @@ impl Client {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let (mut digits, mut at) = (vec![0; 2 * bytes.len()], 0);
-    // An index loop keeps this fast in debug builds, where iterators are slow.
-    let slots = digits.as_mut_slice();
-    while at < bytes.len() {
-        slots[2 * at] = DIGITS[bytes[at] as usize >> 4];
-        slots[2 * at + 1] = DIGITS[bytes[at] as usize & 15];
-        at += 1;
-    }
-    format!(
-        "_binary x'{}'",
-        String::from_utf8(digits).expect("digits are ASCII")
-    )
+    format!("_binary x'{}'", HEXLOWER.encode(bytes))
 }

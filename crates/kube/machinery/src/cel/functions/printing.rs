@@ -1,5 +1,7 @@
 //! CEL string formatting: `"%s of %d".format([…])` and `strings.quote`.
 
+use data_encoding::HEXLOWER;
+
 use super::super::CelError;
 use super::super::lex::ESCAPES;
 use super::super::meter::Meter;
@@ -61,13 +63,12 @@ impl FormatClause {
     }
 
     fn format_value(self, value: &Val<'_>) -> String {
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let integer = value.as_i128().unwrap_or_default();
         let (sign, integer) = (if integer < 0 { "-" } else { "" }, integer.unsigned_abs());
         match (self.verb, value) {
             ('X', _) => Self { verb: 'x', ..self }.format_value(value).to_uppercase(),
-            ('x', Val::Text(text)) => hex(text.as_bytes()),
-            ('x', Val::Bytes(bytes)) => hex(bytes),
+            ('x', Val::Text(text)) => HEXLOWER.encode(text.as_bytes()),
+            ('x', Val::Bytes(bytes)) => HEXLOWER.encode(bytes),
             ('x', _) => format!("{sign}{integer:x}"),
             ('o', _) => format!("{sign}{integer:o}"),
             ('b', Val::Bool(boolean)) => u8::from(*boolean).to_string(),
