@@ -91,7 +91,7 @@ pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) 
             let user = json!({"token": response_token(&response)?});
             document(&hub.endpoint, cluster, &proxies::path(AS_PERSON, id), &user)
         }
-        // An earlier release, a role without this permission, or a full disk.
+        // Clusternet's hub, a role without this permission, or a full disk.
         Err(error) if error.api().is_some_and(|it| matches!(it.code, 403 | 404 | 507)) => {
             let document = shared_kubeconfig(hub, cluster, id, &secret).await?;
             hub.warn(&format!(

@@ -55,13 +55,9 @@ pub fn demo_repository(data_dir: &Path) -> PathBuf {
 
 /// Works without the user's Git configuration, which may ask for a signature or run hooks. The repository has
 /// its own identity, so that a user who has none can commit to it.
-fn create_repository(path: &Path, rollout: Option<&str>) -> io::Result<()> {
+fn create_repository(path: &Path, rollout: &str) -> io::Result<()> {
     let draft = tempfile::tempdir_in(path.parent().unwrap_or(path))?;
-    if let Some(rollout) = rollout {
-        write_overlays(draft.path(), rollout)?;
-    } else {
-        fs::write(draft.path().join("baseline.yaml"), PRODUCTION)?;
-    }
+    write_overlays(draft.path(), rollout)?;
     let steps: [&[&str]; 5] = [
         &["init", "--initial-branch=main"],
         &["config", "user.name", "Tombolo demo"],
@@ -103,12 +99,8 @@ pub(crate) async fn ensure(
     if !url.map_or(is_first_start, |it| it.ends_with(DIRECTORY)) {
         return Ok(None);
     }
-    // The Source of an earlier release's demo reads the root.
-    let has_overlays = live
-        .as_ref()
-        .is_none_or(|it| Source::view(it).spec().path().is_some());
     if !path.exists()
-        && let Err(error) = create_repository(&path, has_overlays.then_some(rollout))
+        && let Err(error) = create_repository(&path, rollout)
     {
         return Ok(Some(format!(
             "the sample Source is left out, because git failed: {error}"

@@ -32,10 +32,6 @@ pub(crate) async fn run(args: &EdgeResyncArgs) -> anyhow::Result<()> {
         }
         result => result.with_context(|| format!("cannot reach the edge proxy at {address}"))?,
     };
-    ensure!(
-        response.status() != http::StatusCode::NOT_FOUND,
-        "the edge proxy at {address} is of an older release, which cannot resync"
-    );
     let body = String::from_utf8_lossy(response.body());
     ensure!(response.status().is_success(), "cannot resync: {}", body.trim());
     let postponed: Vec<_> = body.lines().skip(1).collect();

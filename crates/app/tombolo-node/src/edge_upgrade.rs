@@ -102,7 +102,7 @@ pub(crate) async fn run(args: &EdgeUpgradeArgs) -> anyhow::Result<()> {
         match unreported {
             Some(name) => ensure!(
                 last_report.elapsed() < REPORT_TIMEOUT,
-                "no controller reports on NodePool {name:?}: `tombolo pools` 0.5.0 or later must run, with the controller \
+                "no controller reports on NodePool {name:?}: `tombolo pools` must run, with the controller \
                  yurtnodeconversion; the request stays in ConfigMap {}/{CONFIG_MAP}",
                 args.namespace
             ),

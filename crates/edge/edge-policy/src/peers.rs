@@ -110,8 +110,7 @@ impl Peers {
         }
     }
 
-    /// Records that a peer has responded, whatever the status code. An older proxy rejects reports, but the rejection
-    /// still shows that its node is up.
+    /// Records that a peer has responded, whatever the status code. Even a rejection shows that its node is up.
     pub fn record_response(&mut self, node: &str, now: Duration) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.last_seen = Some(now);

@@ -37,11 +37,8 @@ fn is_direct(path: &Path) -> bool {
 }
 
 impl Report {
-    /// Reads a node's report from the Leases that `get` finds by name. Older agents keep it in the heartbeat Lease.
+    /// Reads a node's report from the Leases that `get` finds by name.
     pub fn from_leases<'a>(node: &str, get: impl Fn(&str) -> Option<&'a Value>) -> Option<Self> {
-        if let Some(report) = annotation(get(node), ANNOTATION) {
-            return Some(report);
-        }
         let mut report: Self = annotation(get(&report_name(node)), ANNOTATION)?;
         let counters: Option<Counters> = annotation(get(node), COUNTERS_ANNOTATION);
         let Some((time, open_paths)) = counters.filter(|(time, _)| *time > report.time) else {

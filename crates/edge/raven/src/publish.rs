@@ -108,28 +108,17 @@ impl LeaseWriter {
         let name = report_name(&report.node);
         let metadata =
             json!({"annotations": {ANNOTATION: report.to_annotation()}, "ownerReferences": [gateway]});
-        let stored = self.upsert(&name, json!({"metadata": metadata})).await;
-        match &stored {
-            Ok(lease) => {
-                // Make the report Lease own the heartbeat Lease. If the report is deleted, the heartbeat is deleted
-                // too, and the next renewal notices that and recreates both.
-                heartbeat["metadata"]["ownerReferences"] = json!([{
-                    "apiVersion": LEASES.api_version(), "kind": "Lease", "name": name, "uid": lease["metadata"]["uid"],
-                }]);
-                heartbeat["metadata"]["annotations"][ANNOTATION] = Value::Null;
-            }
-            // Fall back to storing the report in the heartbeat Lease. The admission policy of an older release allows
-            // only that Lease.
-            Err(error) => {
-                tracing::debug!(name, error = %Chain(error), "cannot write the report Lease; using the heartbeat Lease");
-                heartbeat["metadata"] = metadata;
-            }
-        }
+        let lease = self.upsert(&name, json!({"metadata": metadata})).await?;
+        // Make the report Lease own the heartbeat Lease. If the report is deleted, the heartbeat is deleted too, and the
+        // next renewal notices that and recreates both.
+        heartbeat["metadata"]["ownerReferences"] = json!([{
+            "apiVersion": LEASES.api_version(), "kind": "Lease", "name": name, "uid": lease["metadata"]["uid"],
+        }]);
         heartbeat["spec"]["holderIdentity"] = json!(report.node);
         let (_, lease_duration) = report.lease_timing();
         heartbeat["spec"]["leaseDurationSeconds"] = json!(lease_duration.as_secs());
         self.upsert(&report.node, heartbeat).await?;
-        self.stored = current.filter(|_| stored.is_ok());
+        self.stored = current;
         Ok(())
     }
 

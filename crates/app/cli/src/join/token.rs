@@ -7,7 +7,7 @@ use clock::Env;
 use fleet_api::install::join_account;
 use fleet_api::kubernetes::{CLUSTER_ROLE_BINDINGS, SECRETS, SERVICE_ACCOUNTS, TOKEN_REVIEWS};
 use fleet_api::labels::CLUSTER_NAME;
-use fleet_api::names::{self, BOOTSTRAP_GROUP, JOIN_GROUP, SYSTEM_NAMESPACE, join_group};
+use fleet_api::names::{self, JOIN_GROUP, SYSTEM_NAMESPACE, join_group};
 use k8s_client::{DeleteOptions, ListOptions, Patch};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ async fn bootstrap_token(hub: &Hub, env: &Env, options: &JoinOptions) -> Result<
         .iter()
         .find_map(|secret| Some((meta::name(secret), usable_token(secret, name)?)));
     if let Some((secret, text)) = existing {
-        let patch = json!({"stringData": {"expiration": expiration, "auth-extra-groups": groups(name)}});
+        let patch = json!({"stringData": {"expiration": expiration}});
         let patched = hub
             .client
             .patch(&SECRETS, NAMESPACE, secret, None, Patch::Merge, &patch)
@@ -160,15 +160,13 @@ fn groups(cluster_name: &str) -> String {
     format!("{JOIN_GROUP},{}", join_group(cluster_name))
 }
 
-/// Returns the token in a Secret if the named cluster can join with it. Earlier versions put such tokens into the
-/// shared group.
+/// Returns the token in a Secret if the named cluster can join with it.
 fn usable_token(secret: &Value, cluster_name: &str) -> Option<String> {
     let text = |key: &str| fleet_api::secret::text(secret, key);
     let can_join = secret["type"] == TOKEN_TYPE
         && !meta::is_deleting(secret)
         && text("usage-bootstrap-authentication").as_deref() == Some("true")
-        && text("auth-extra-groups")
-            .is_some_and(|actual| actual == groups(cluster_name) || actual == BOOTSTRAP_GROUP);
+        && text("auth-extra-groups") == Some(groups(cluster_name));
     can_join
         .then(|| Some(format!("{}.{}", text("token-id")?, text("token-secret")?)))
         .flatten()
@@ -198,7 +196,7 @@ mod tests {
         let secret = |data: Value| json!({"type": TOKEN_TYPE, "data": data});
         for (groups, expected) in [
             (own.as_str(), Some("abcdef.0123456789abcdef")),
-            (BOOTSTRAP_GROUP, Some("abcdef.0123456789abcdef")),
+            (names::BOOTSTRAP_GROUP, None),
             (others.as_str(), None),
             (JOIN_GROUP, None),
         ] {

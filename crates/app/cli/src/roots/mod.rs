@@ -227,17 +227,7 @@ pub(crate) async fn report(
             .filter(|_| reason != EXCLUDED)
             .for_each(|it| hub.warn(&sanitize(it)));
         *counts.entry(reason.to_owned()).or_insert(0) += 1;
-        if ![
-            SYNCED,
-            SUSPENDED,
-            EXCLUDED,
-            MODIFIED,
-            "WaitingForDependency",
-            // Of an earlier hub.
-            "WaitingForHandover",
-        ]
-        .contains(&reason)
-        {
+        if ![SYNCED, SUSPENDED, EXCLUDED, MODIFIED, "WaitingForDependency"].contains(&reason) {
             problems.add(format!("{}: {}", meta::name(source), text(&synced["message"])));
         }
     }

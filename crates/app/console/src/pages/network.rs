@@ -241,7 +241,7 @@ mod tests {
         let lease = |node: &str, to: &str, kind: &str| {
             let report = json!({"node": node, "endpoint": node, "time": 0, "paths": [{"gateway": to, "node": to, "kind": kind}]});
             Arc::new(
-                json!({"metadata": {"name": node, "annotations": {raven_plan::report::ANNOTATION: report.to_string()}}}),
+                json!({"metadata": {"name": raven_plan::lease::report_name(node), "annotations": {raven_plan::report::ANNOTATION: report.to_string()}}}),
             )
         };
         for (reverse_path, now, expected) in [

@@ -445,7 +445,7 @@ fn reports_a_member_that_cannot_be_probed() {
         .map(|it| (it, Err("forbidden".to_owned())))
         .collect();
     assert_eq!(
-        report(&snapshot).problems[0].causes[2],
+        report(&snapshot).problems[0].causes[1],
         "cannot inspect the pods in b: forbidden"
     );
 }

@@ -45,14 +45,12 @@ const REPORTED_LIFETIME: i64 = 60;
 const EXCHANGE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The claims of a local token. The token never expires, because a client may read its token file only once, and the
-/// node's clock may jump.
+/// node's clock may jump. A token with any other claim, such as `aud`, is refused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct LocalTokenClaims {
     iss: String,
     pub sub: String,
-    /// Set only by an earlier release. A token with audiences is not valid for the API server.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    aud: Vec<String>,
     iat: i64,
     /// The pod that the token is bound to.
     pod: String,
@@ -171,7 +169,6 @@ impl Proxy {
         let claims = LocalTokenClaims {
             iss: ISSUER.to_owned(),
             sub: subject,
-            aud: Vec::new(),
             iat: self.env.now().as_second(),
             pod,
             pod_uid,
@@ -290,7 +287,6 @@ impl Proxy {
         Some(Credential::LocalToken(Arc::new(LocalTokenClaims {
             iss: ISSUER.to_owned(),
             sub: user.to_owned(),
-            aud: Vec::new(),
             iat: self.env.now().as_second(),
             pod,
             pod_uid,
@@ -311,10 +307,10 @@ impl Proxy {
         (self.pod_uid(&call.collection.principal, &name)? == uid).then_some((name, uid))
     }
 
-    /// Whether a local token is for the API server, and its pod still exists.
+    /// Whether a local token's pod still exists.
     pub(super) fn is_local_token_valid(&self, claims: &LocalTokenClaims) -> bool {
         let user = claims.requester.as_ref().unwrap_or(&claims.sub);
-        claims.aud.is_empty() && self.pod_uid(user, &claims.pod).as_ref() == Some(&claims.pod_uid)
+        self.pod_uid(user, &claims.pod).as_ref() == Some(&claims.pod_uid)
     }
 
     /// Exchanges a local token for a real one. The TokenRequest is sent with the identity that requested the local
@@ -369,5 +365,24 @@ impl Proxy {
             .exchanged_tokens
             .insert(claims.clone(), entry);
         Ok(header)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signed_token_with_audiences_is_refused() {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, b"key");
+        let is_accepted = |claims: &Value| {
+            let signed = format!("{JWT_HEADER}.{}", URL_SAFE_NO_PAD.encode(claims.to_string()));
+            let signature = URL_SAFE_NO_PAD.encode(hmac::sign(&key, signed.as_bytes()));
+            verify(&key, &format!("Bearer {signed}.{signature}")).is_some()
+        };
+        let mut claims = json!({"iss": ISSUER, "sub": "s", "iat": 0, "pod": "p", "pod_uid": "u"});
+        assert!(is_accepted(&claims));
+        claims["aud"] = json!(["vault"]);
+        assert!(!is_accepted(&claims));
     }
 }

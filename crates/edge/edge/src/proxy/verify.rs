@@ -128,8 +128,8 @@ impl Proxy {
         let is_due = verification
             .audited_at
             .is_some_and(|last| last.elapsed() >= AUDIT_PERIOD);
-        // Run the periodic audit against the cloud, if it is reachable, rather than against the leader. A YurtHub or a
-        // leader of an older release stays stale after a restore, and only the cloud can reveal that.
+        // Run the periodic audit against the cloud, if it is reachable, rather than against the leader. A YurtHub
+        // stays stale after a restore, and only the cloud can reveal that.
         let source = match leader.filter(|_| !(is_due && self.cloud.is_online())) {
             Some(leader) => self.leader_source(&leader)?,
             None => Source::Cloud,

@@ -26,10 +26,9 @@ pub fn plan(node: &Value, now: Timestamp) -> Plan {
             .parse::<Timestamp>()
             .ok()
     };
-    // YurtHub and earlier proxies write only `Autonomy`, and never renew it. If `Autonomy` is the newer condition, the
-    // node runs such a proxy.
+    // YurtHub writes only `Autonomy`, and never renews it. If `Autonomy` is the newer condition, the node runs YurtHub.
     let renewed = heartbeat(OFFLINE_READY_CONDITION);
-    let runs_older_proxy = (renewed.zip(heartbeat(AUTONOMY_CONDITION)))
+    let runs_yurthub = (renewed.zip(heartbeat(AUTONOMY_CONDITION)))
         .is_some_and(|(renewed, autonomy)| autonomy.duration_since(renewed) > GRACE_PERIOD);
     let is_stale = heartbeat("Ready")
         .zip(renewed)
@@ -53,7 +52,7 @@ pub fn plan(node: &Value, now: Timestamp) -> Plan {
     for entry in updated.iter_mut().filter(|entry| entry["status"] == "True") {
         let reason = match entry["type"].as_str() {
             Some(OFFLINE_READY_CONDITION) => "OfflineCheckIncomplete",
-            Some(AUTONOMY_CONDITION) if is_stale && !runs_older_proxy => "ProxyNotReporting",
+            Some(AUTONOMY_CONDITION) if is_stale && !runs_yurthub => "ProxyNotReporting",
             Some(_) | None => continue,
         };
         let expired = json!({

@@ -1,7 +1,7 @@
 //! Reads and writes what a NodePool's status says about its upgrade: the state, and the condition for people.
 
 use edge_api::NODE_POOLS;
-use edge_api::node_pool::{NodeFailure, NodePool, ProxyUpgrade};
+use edge_api::node_pool::{NodePool, ProxyUpgrade};
 use edge_api::proxy_upgrade::{CONDITION, Reason, Request};
 use jiff::Timestamp;
 use machinery::conditions;
@@ -36,32 +36,7 @@ pub(super) fn state(pool: &Value, request: &Request) -> ProxyUpgrade {
     let stored = stored
         .ok()
         .filter(|it| it.image == initial.image && it.revision == initial.revision);
-    stored
-        .or_else(|| state_of_release_0_5(pool, request))
-        .unwrap_or(initial)
-}
-
-/// Release 0.5.0 kept the state only in the condition's message. Its CRD also prunes `status.proxyUpgrade`.
-fn state_of_release_0_5(pool: &Value, request: &Request) -> Option<ProxyUpgrade> {
-    let message =
-        text(&conditions::condition(pool, CONDITION)?["message"]).strip_prefix(&request.message_prefix())?;
-    let failure = message
-        .split_once("; node ")
-        .and_then(|(_, rest)| rest.split_once(": "));
-    let held_by = message
-        .strip_suffix(" has failed")
-        .and_then(|start| start.rsplit_once("; pool "));
-    Some(ProxyUpgrade {
-        active: failure.is_some() || message.contains("; upgrading: "),
-        held_by: held_by
-            .filter(|_| failure.is_none())
-            .map(|(_, pool)| pool.to_owned()),
-        failure: failure.map(|(node, cause)| NodeFailure {
-            node_name: node.to_owned(),
-            cause: cause.to_owned(),
-        }),
-        ..initial_state(request)
-    })
+    stored.unwrap_or(initial)
 }
 
 /// Writes the condition and the state together, or removes both.

@@ -342,31 +342,30 @@ async fn a_node_whose_proxy_reports_another_version_is_upgraded_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_upgrade_stays_stopped_with_either_its_state_or_the_message_of_an_older_release() {
+async fn a_stopped_upgrade_stays_stopped_whatever_its_message_says() {
     let reworded =
         json!([{"type": CONDITION, "status": "False", "reason": "Waiting", "message": "reworded"}]);
-    for status in [json!({"proxyUpgrade": null}), json!({"conditions": reworded})] {
-        let sites = Sites::start("a1 a2 b1").await;
-        sites.end_job("a1", ["FailureTarget", "Failed"]).await;
-        sites.expect("a1", ["UpgradeFailed", "Waiting"]).await;
-        sites.0.delete(&NODES, None, "a1").await;
-        sites.expect("", ["UpgradeFailed", "Waiting"]).await;
-        sites.0.patch_status(&NODE_POOLS, None, "a", &status).await;
-        let message = sites.expect("", ["UpgradeFailed", "Waiting"]).await;
-        assert!(message.ends_with("; node a1: no reason given"), "{message}");
+    let status = json!({"conditions": reworded});
+    let sites = Sites::start("a1 a2 b1").await;
+    sites.end_job("a1", ["FailureTarget", "Failed"]).await;
+    sites.expect("a1", ["UpgradeFailed", "Waiting"]).await;
+    sites.0.delete(&NODES, None, "a1").await;
+    sites.expect("", ["UpgradeFailed", "Waiting"]).await;
+    sites.0.patch_status(&NODE_POOLS, None, "a", &status).await;
+    let message = sites.expect("", ["UpgradeFailed", "Waiting"]).await;
+    assert!(message.ends_with("; node a1: no reason given"), "{message}");
 
-        sites
-            .0
-            .patch(&CONFIG_MAPS, OURS, CONFIG_MAP, &json!({"data": {"a": null}}))
-            .await;
-        sites.expect("", ["", "Waiting"]).await;
-        sites.0.patch_status(&NODE_POOLS, None, "b", &status).await;
-        sites.expect("", ["", "Waiting"]).await;
-        let pools = sites.0.list(&NODE_POOLS, None).await;
-        let held = json!({"image": "new", "revision": 1, "active": false, "heldBy": "a"});
-        assert_eq!(
-            [0, 1].map(|it| &pools[it]["status"]["proxyUpgrade"]),
-            [&Value::Null, &held]
-        );
-    }
+    sites
+        .0
+        .patch(&CONFIG_MAPS, OURS, CONFIG_MAP, &json!({"data": {"a": null}}))
+        .await;
+    sites.expect("", ["", "Waiting"]).await;
+    sites.0.patch_status(&NODE_POOLS, None, "b", &status).await;
+    sites.expect("", ["", "Waiting"]).await;
+    let pools = sites.0.list(&NODE_POOLS, None).await;
+    let held = json!({"image": "new", "revision": 1, "active": false, "heldBy": "a"});
+    assert_eq!(
+        [0, 1].map(|it| &pools[it]["status"]["proxyUpgrade"]),
+        [&Value::Null, &held]
+    );
 }

@@ -41,8 +41,6 @@ fn renewals_keep_a_report_current_and_do_not_grow_with_idle_regions() {
             (&old, lease(COUNTERS_ANNOTATION, new.counters())),
             (&new, lease(COUNTERS_ANNOTATION, old.counters())),
             (&new, lease(COUNTERS_ANNOTATION, "{".into())),
-            // An older agent, after a rollback.
-            (&old, lease(ANNOTATION, json!(new).to_string())),
         ] {
             let leases =
                 json!({"n2-1": heartbeat, "n2-1.raven-report": lease(ANNOTATION, stored.to_annotation())});

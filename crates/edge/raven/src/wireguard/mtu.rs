@@ -1,6 +1,6 @@
 //! Finds the largest packet that reaches a peer and comes back, without relying on ICMP (after RFC 8899).
 //!
-//! Probes travel inside the WireGuard session. They are not IP packets, so older agents drop them.
+//! Probes travel inside the WireGuard session. They are not IP packets, so other implementations drop them.
 //!
 //! Each probe is followed by a tiny control probe. A lost probe counts as too large only if its control probe is
 //! echoed, so an outage does not lower the MTU. Sizes are measured in WireGuard padding blocks.

@@ -3,8 +3,8 @@
 //! The agent pings at a fixed interval. The hub pings only when the agent's ping is overdue.
 //!
 //! After sending a frame, the hub expects traffic from the agent within [`GRACE_PERIOD`]. An agent that has no data to
-//! send back therefore sends an early ping. Clusternet's agent and earlier releases meet that deadline because they
-//! ping every few seconds.
+//! send back therefore sends an early ping. Clusternet's agent meets that deadline because it pings
+//! every few seconds.
 
 use std::time::Duration;
 

@@ -1,16 +1,15 @@
 //! The number of objects with each [`query::delivery_uid`], so that a count by application reads one row for all pods
 //! of a controller. An index of the objects would cost a first sync about 15 %.
 //!
-//! Earlier releases can write the database, and do not know these tables. The counts therefore have the sequence
-//! number at which they were right, and are used only while that is the newest.
+//! Every write keeps the counts current. They are built once, and used only from then on.
 
 use std::collections::BTreeMap;
 
 use rusqlite::{Connection, TransactionBehavior};
 
-/// `uid` is empty for an object that has none.
+/// `search_delivery_built` has a row once the counts are built. `uid` is empty for an object that has none.
 pub(super) const CREATE_TABLES: &str = "
-    CREATE TABLE IF NOT EXISTS search_delivery_state (sequence INTEGER NOT NULL);
+    CREATE TABLE IF NOT EXISTS search_delivery_built (built INTEGER NOT NULL);
     CREATE TABLE IF NOT EXISTS search_delivery_counts (
         type INTEGER NOT NULL,
         cluster TEXT NOT NULL,
@@ -21,34 +20,28 @@ pub(super) const CREATE_TABLES: &str = "
         PRIMARY KEY (type, cluster, namespace, uid, kind)
     ) WITHOUT ROWID";
 
-const REBUILD: &str = r#"
+const BUILD: &str = r#"
     DELETE FROM search_delivery_counts;
     INSERT INTO search_delivery_counts
         SELECT o.type, o.cluster, o.namespace,
             coalesce(iif(t."group" = '' AND t.resource = 'pods', o.owner_uid, NULL), o.uid, ''), o.kind, 1
         FROM search_objects o NOT INDEXED CROSS JOIN search_types t ON t.id = o.type WHERE true
         ON CONFLICT DO UPDATE SET objects = objects + 1;
-    DELETE FROM search_delivery_state;
-    INSERT INTO search_delivery_state SELECT sequence FROM search_state"#;
+    DROP TABLE IF EXISTS search_delivery_state;
+    INSERT INTO search_delivery_built VALUES (1)"#;
 
-pub(super) fn are_current(connection: &Connection) -> rusqlite::Result<bool> {
-    const SELECT: &str = "SELECT count(*) > 0 FROM search_delivery_state JOIN search_state USING (sequence)";
+pub(super) fn are_built(connection: &Connection) -> rusqlite::Result<bool> {
+    const SELECT: &str = "SELECT count(*) > 0 FROM search_delivery_built";
     connection.query_row(SELECT, [], |row| row.get(0))
 }
 
-/// Reads every object if the counts are not current.
-pub(super) fn rebuild_if_stale(connection: &mut Connection) -> rusqlite::Result<()> {
+/// Reads every object if the counts are not built yet.
+pub(super) fn ensure_built(connection: &mut Connection) -> rusqlite::Result<()> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    if !are_current(&transaction)? {
-        transaction.execute_batch(REBUILD)?;
+    if !are_built(&transaction)? {
+        transaction.execute_batch(BUILD)?;
     }
     transaction.commit()
-}
-
-/// Records that a transaction has kept the counts current, if they were.
-pub(super) fn advance(connection: &Connection, from: i64, to: i64) -> rusqlite::Result<()> {
-    const UPDATE: &str = "UPDATE search_delivery_state SET sequence = ?2 WHERE sequence = ?1 AND ?1 <> ?2";
-    connection.execute(UPDATE, [from, to]).map(drop)
 }
 
 /// The changes of one stream's counts, by namespace, UID and kind.

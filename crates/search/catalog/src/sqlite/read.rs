@@ -172,7 +172,7 @@ pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Er
         lookup = Some(summary_lookup(connection, &snapshot, query, Vec::new())?);
     }
     let mut counts = CountsBuilder::new(query, &snapshot);
-    let statement = if sql::counts_by_delivery_uid(query) && delivery_counts::are_current(connection)? {
+    let statement = if sql::counts_by_delivery_uid(query) && delivery_counts::are_built(connection)? {
         sql::groups_by_delivery_uid(&snapshot, query)
     } else {
         sql::groups(Dialect::Sqlite, &snapshot, query, lookup.as_ref())

@@ -35,7 +35,7 @@ pub(super) fn run(
     env: &clock::Env,
 ) {
     // In the database of an earlier release this reads every object. Queries go on meanwhile.
-    if let Err(error) = delivery_counts::rebuild_if_stale(&mut connection) {
+    if let Err(error) = delivery_counts::ensure_built(&mut connection) {
         tracing::warn!(%error, "cannot index the search database; counts by application will be slow");
     }
     while let Ok(first) = queue.recv() {
@@ -115,7 +115,6 @@ fn commit(
         "UPDATE search_state SET sequence = ?1 WHERE sequence <> ?1",
         [sequence],
     )?;
-    delivery_counts::advance(&transaction, before, sequence)?;
     transaction.commit()?;
     Ok((written, sequence.cast_unsigned()))
 }

@@ -174,32 +174,20 @@ async fn a_released_database_keeps_its_history_and_answers_during_its_migration(
     let mut by_application = query("q=kind:pods&countBy=app");
     by_application.bind(&table);
 
-    // As the earlier release writes, after a downgrade.
-    let deletion =
-        "DELETE FROM search_objects WHERE id = (SELECT max(id) FROM search_objects WHERE kind = 'Pod');
-        UPDATE search_state SET sequence = sequence + 1";
-    let assert_count = async |catalog: &dyn Catalog, count| {
+    let assert_count = async |catalog: &dyn Catalog| {
         let groups = catalog.count(&by_application).await.unwrap().groups;
-        assert_eq!(groups, [(vec![Some("default/shop".to_owned())], count)].into());
+        assert_eq!(groups, [(vec![Some("default/shop".to_owned())], 2)].into());
     };
-    let migrated = async |count| {
-        let catalog = open(&StorageConfig::sqlite(&path)).await;
-        assert_count(&*catalog, count).await;
-        // A write waits for the migration.
-        catalog.write(batch("other", "pods", [])).await.unwrap();
-        let stored = "SELECT objects FROM search_delivery_counts JOIN search_delivery_state JOIN search_state USING (sequence) WHERE kind = 'Pod'";
-        assert_eq!(
-            raw_client.query_one(stored, [], |row| row.get(0).map(i64::cast_unsigned)),
-            Ok(count)
-        );
-        assert_count(&*catalog, count).await;
-        catalog
-    };
-    let first = migrated(2).await;
-    raw_client.execute_batch(deletion).unwrap();
-    assert_count(&*first, 1).await;
-    drop(first);
-    let catalog = migrated(1).await;
+    let catalog = open(&StorageConfig::sqlite(&path)).await;
+    assert_count(&*catalog).await;
+    // A write waits for the migration.
+    catalog.write(batch("other", "pods", [])).await.unwrap();
+    let stored = "SELECT objects FROM search_delivery_counts JOIN search_delivery_built WHERE kind = 'Pod'";
+    assert_eq!(
+        raw_client.query_one(stored, [], |row| row.get::<_, i64>(0)),
+        Ok(2)
+    );
+    assert_count(&*catalog).await;
     let period = Period {
         since: 0,
         before: i64::MAX,

@@ -407,7 +407,7 @@ fn edge(visit: &Visit) {
             });
         let time = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
         let report = json!({"node": name, "endpoint": name, "gateway": name, "time": time, "paths": paths.collect::<Vec<_>>()});
-        let metadata = json!({"namespace": "raven-system", "name": name, "annotations": {"raven.openyurt.io/report": report.to_string()}});
+        let metadata = json!({"namespace": "raven-system", "name": format!("{name}.raven-report"), "annotations": {"raven.openyurt.io/report": report.to_string()}});
         create(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata}));
     }
     browser.await_text("#gateways td .warning", "relayed by cloud");
