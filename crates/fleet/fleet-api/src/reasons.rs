@@ -2,6 +2,8 @@
 
 /// Condition type: the member is reachable and healthy.
 pub const READY: &str = "Ready";
+/// Reason of a Team's [`READY`] at `False`: it waits only for clusters whose agent is too old.
+pub const AGENT_UNSUPPORTED: &str = "AgentUnsupported";
 /// Condition type: the member's init workload is deployed.
 pub const CLUSTER_INIT: &str = "ClusterInit";
 

@@ -5,9 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::annotations::HOLD_ORPHANS;
-use fleet_api::clusters::{
-    ClusterRegistrationRequest, ManagedCluster, OUTDATED_AGENT, is_cordoned, is_removed,
-};
+use fleet_api::clusters::{ClusterRegistrationRequest, ManagedCluster, is_cordoned, is_removed};
 use fleet_api::reasons;
 use jiff::Timestamp;
 use machinery::meta;
@@ -134,20 +132,19 @@ pub(super) fn check_agents(members: &Members<'_>, problems: &mut Vec<Problem>) {
         "cluster has an unsupported agent",
         "clusters have unsupported agents",
     );
-    let Some(mut problem) =
-        group.into_problem(Severity::Error, "AgentUnsupported", "ManagedCluster", summary)
-    else {
+    let Some(mut problem) = group.into_problem(
+        Severity::Error,
+        reasons::AGENT_UNSUPPORTED,
+        "ManagedCluster",
+        summary,
+    ) else {
         return;
     };
     problem.hint(
         "Upgrade the agent's Helm chart, or apply this in the member, with the flags of its first join",
         "tombolo join --image IMAGE".to_owned(),
     );
-    let is_effect = |it: &Problem| {
-        matches!(it.reason, "NotAvailable" | "NotApplied" | "TeamNotReady")
-            && !it.causes.is_empty()
-            && it.causes.iter().all(|it| it.contains(OUTDATED_AGENT))
-    };
+    let is_effect = |it: &Problem| it.awaits_only_agents && it.pods.is_empty();
     problems.retain(|it| !is_effect(it));
     problems.insert(0, problem);
 }

@@ -62,6 +62,9 @@ pub struct Problem {
     /// The values of those `causes` that come from a condition, by line.
     #[serde(skip)]
     pub cause_values: BTreeMap<String, Vec<Cause>>,
+    /// Whether its only cause is an agent that is too old.
+    #[serde(skip)]
+    pub awaits_only_agents: bool,
     /// The causes found in a sample of the member clusters.
     pub pods: Vec<PodCause>,
     /// Commands to run next.
@@ -86,6 +89,7 @@ impl Problem {
             since: None,
             causes: Vec::new(),
             cause_values: BTreeMap::new(),
+            awaits_only_agents: false,
             pods: Vec::new(),
             hints: Vec::new(),
         }

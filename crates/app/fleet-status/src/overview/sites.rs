@@ -113,7 +113,7 @@ pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut V
         let mut reported = site_problems(cluster);
         // A site's trouble is not that of every application in its cluster.
         reported.retain(|it| snapshot.scope != Scope::Subscriptions || it.reason == AT_RISK);
-        // Earlier agents and pool controllers report only a count.
+        // The agent counts the nodes itself. Only Tombolo's pool controllers name them, and only in a cluster that is ready.
         if ManagedCluster::view(cluster).status().edge_nodes_at_risk() > Some(0)
             && reported.iter().all(|it| it.reason != AT_RISK)
         {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
+use fleet_api::clusters::OUTDATED_AGENT;
 use fleet_api::feed::Feed;
 use fleet_api::revisions::RevisionSpec;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
@@ -167,6 +168,7 @@ fn condition_problem(
         since: transition_time(condition),
         causes: lines.iter().map(ToString::to_string).collect(),
         cause_values: lines.into_iter().map(|it| (it.to_string(), it.causes)).collect(),
+        awaits_only_agents: has_only(condition, &cause::Reason::Other(OUTDATED_AGENT.to_owned())),
         ..Problem::new(severity, reason, kind, vec![name], summary)
     }
 }
@@ -200,14 +202,19 @@ fn is_at_a_gate(rollout: &Value) -> bool {
 
 /// Whether all that is unavailable are feeds that some clusters have not been given.
 fn lacks_only_new_feeds(available: &Value) -> bool {
-    let (groups, undelivered) = (
-        cause::groups(available),
-        cause::Reason::Unavailable(cause::NOT_DELIVERED.to_owned()),
-    );
+    has_only(
+        available,
+        &cause::Reason::Unavailable(cause::NOT_DELIVERED.to_owned()),
+    )
+}
+
+/// Whether all causes of a condition are known, and have this reason.
+fn has_only(condition: &Value, reason: &cause::Reason) -> bool {
+    let groups = cause::groups(condition);
     !groups.is_empty()
         && groups
             .iter()
-            .all(|it| it.omitted == 0 && it.causes.iter().all(|it| it.reason == undelivered))
+            .all(|it| it.omitted == 0 && it.causes.iter().all(|it| it.reason == *reason))
 }
 
 /// Returns the problem that makes a Subscription unhealthy, if any.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleet_api::reasons::READY;
+use fleet_api::reasons::{AGENT_UNSUPPORTED, READY};
 use fleet_api::teams::{Owner, Team, Tenancy};
 use machinery::meta;
 
@@ -37,6 +37,7 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
                 .unwrap_or("the controllers have not reported on it yet");
             problems.push(Problem {
                 since: transition_time(ready),
+                awaits_only_agents: ready["reason"] == AGENT_UNSUPPORTED,
                 ..warning("TeamNotReady", "Team", meta::name(team), "not ready", cause)
             });
         }

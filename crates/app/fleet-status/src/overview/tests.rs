@@ -762,18 +762,43 @@ fn an_outage_or_a_pause_does_not_hide_a_known_failure() {
 #[test]
 fn an_outdated_agent_is_one_error_that_hides_no_other() {
     let outdated = fleet_api::clusters::OUTDATED_AGENT;
-    for (failure, expected) in [
-        (None, &["AgentUnsupported"][..]),
-        (Some("no quota"), &["AgentUnsupported", "NotAvailable"]),
+    let group = |texts: &[&str], cluster: &str| {
+        let causes = texts
+            .iter()
+            .map(|it| Cause::from(Reason::Other((*it).to_owned())));
+        in_clusters(causes.collect(), &[cluster])
+    };
+    let only = group(&[outdated], "a");
+    let truncated = Group {
+        omitted: 1,
+        ..only.clone()
+    };
+    for (groups, team_reason, other) in [
+        (vec![only.clone()], "AgentUnsupported", None),
+        (vec![only.clone()], "NamespaceConflict", Some("TeamNotReady")),
+        (
+            vec![only, group(&["no quota"], "b")],
+            "AgentUnsupported",
+            Some("NotAvailable"),
+        ),
+        (
+            vec![group(&[outdated, "no quota"], "a")],
+            "AgentUnsupported",
+            Some("NotAvailable"),
+        ),
+        (vec![truncated], "AgentUnsupported", Some("NotAvailable")),
     ] {
-        let group =
-            |text: &str, cluster| in_clusters(vec![Reason::Other(text.to_owned()).into()], &[cluster]);
-        let (mut snapshot, mut groups) = (fleet(&["a"]), vec![group(outdated, "a")]);
-        groups.extend(failure.map(|it| group(it, "b")));
+        let mut snapshot = fleet(&["a"]);
         edit(&mut snapshot, unavailable_because(&groups));
+        let ready = json!({"type": "Ready", "status": "False", "reason": team_reason, "message": outdated});
+        snapshot.teams = vec![Arc::new(json!({
+            "metadata": {"name": "shop"}, "spec": {"namespaces": ["shop"], "clusterSelector": {}},
+            "status": {"conditions": [ready], "adminNamespaces": ["default"]},
+        }))];
         Arc::make_mut(&mut snapshot.clusters.as_mut().unwrap()[0])["status"]["agentVersion"] =
             json!("tombolo/0.5.0");
-        assert_eq!(reasons(&snapshot), expected);
+        let expected = Vec::from_iter(std::iter::once("AgentUnsupported").chain(other));
+        assert_eq!(reasons(&snapshot), expected, "{groups:?}");
         assert!(commands(&snapshot)[0].starts_with("tombolo join"));
     }
 }

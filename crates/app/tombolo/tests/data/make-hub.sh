@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# make-hub.sh PROGRAM ARCHIVE histories|applications|roots
+# make-hub.sh PROGRAM ARCHIVE histories|applications|roots|drops
 # Packs the data directory of a hub that a released PROGRAM has run, for `tests/it/upgrade.rs`
 set -euo pipefail
 program=$(realpath "$1")
@@ -7,12 +7,13 @@ archive=$(realpath -m "$2")
 content=$3
 cd "$(mktemp -d)"
 export TOMBOLO_DATA_DIR=$PWD/data
-"$program" up --members 2 --allow-local-sources --without search --without console --listen 127.0.0.1:21443 >log 2>&1 &
+"$program" up --members 2 --allow-local-sources --without search --without console --listen 127.0.0.1:18443 >log 2>&1 &
 trap 'kill $! 2>/dev/null; wait; rm -r "$PWD"' EXIT
 name=clusters.clusternet.io/cluster-name
 until_it_prints() { until { "$program" "${@:2}" 2>&1 || true; } | grep -E "$1" >/dev/null; do sleep 1; done; }
 settings() { echo "--- {apiVersion: v1, kind: ConfigMap, metadata: {namespace: default, name: $1}, data: {v: '$2'}}"; }
 own() { echo "--- {apiVersion: apps.tombolo.io/v1alpha1, kind: $1, metadata: {name: $2}, spec: $3}"; }
+commit() { git -C repository add . && git -C repository -c user.name=Tester -c user.email=tester@example.com commit -qm "$1"; }
 until_it_prints 'Clusters: +2/2' status
 
 histories() {
@@ -63,8 +64,7 @@ applications() {
   # A directory for each cluster makes an attachment.
   git init -qb main repository
   for member in member-1 member-2; do mkdir repository/$member; settings site $member >repository/$member/site.yaml; done
-  git -C repository add .
-  git -C repository -c user.name=Tester -c user.email=tester@example.com commit -qm sites
+  commit sites
   "$program" source add sites --url "$PWD/repository" --path '{{ .cluster.name }}' --to-all
   until_it_prints 'Subscriptions: 3/3' status
   "$program" source suspend sites
@@ -72,7 +72,6 @@ applications() {
 
 roots() {
   # The application `shop` of a root is large enough for an index, and its second commit leaves a claim with a deadline.
-  commit() { git -C repository add . && git -C repository -c user.name=Tester -c user.email=tester@example.com commit -qm "$1"; }
   git init -qb main repository
   mkdir repository/{cluster,shop}
   echo "{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: shop, namespace: flux-system},
@@ -93,6 +92,35 @@ roots() {
   until_it_prints '^data data$' get mcls -A -o 'jsonpath={..retainedData[*].name}'
   until_it_prints 'recovers 2 of 2' backup --identity identity.yaml
   "$program" source suspend fleet
+}
+
+drops() {
+  git init -qb main repository
+  mkdir repository/{cluster,shop,legacy,old,new}
+  for application in shop legacy old new; do settings $application 1 >repository/$application/settings.yaml; done
+  for application in shop legacy; do
+    echo "--- {apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: $application, namespace: flux-system},
+      spec: {interval: 1h, prune: true, path: ./$application, sourceRef: {kind: GitRepository, name: flux-system}}}"
+  done >repository/cluster/all.yaml
+  for object in moved dropped; do settings $object 1; done >repository/old/leaving.yaml
+  commit 'Add the applications'
+  "$program" source add fleet --url "$PWD/repository" --from flux --path cluster --to-all
+  for source in old new; do "$program" source add $source --url "$PWD/repository" --path $source --to-all; done
+  until_it_prints 'Subscriptions: 5/5' status
+
+  # The root excludes `legacy`, which it has delivered.
+  "$program" source set fleet --exclude legacy
+  until_it_prints Excluded get source fleet.legacy -o yaml
+
+  # What the second commit drops from `old` waits for `new`, whose Rollout waits for an approval.
+  own Rollout new '{subscription: new, waves: [{name: all, count: 2, approval: true}]}' | "$program" create -f -
+  until_it_prints Complete get rollouts
+  rm repository/old/leaving.yaml
+  settings moved 2 >repository/new/moved.yaml
+  commit 'Move one object and drop another'
+  for source in fleet new old; do "$program" source sync $source; done
+  until_it_prints '^(default/new ?){4}$' get mcls -A -o 'jsonpath={..retainedData[*].heldFor}'
+  for source in fleet new old; do "$program" source suspend $source; done
 }
 
 "$content"

@@ -2,7 +2,7 @@
 
 use e2e::Up;
 use e2e::cli::{eventually, expect};
-use fleet_api::kubernetes::{JOBS, PERSISTENT_VOLUME_CLAIMS};
+use fleet_api::kubernetes::{CONFIG_MAPS, JOBS, PERSISTENT_VOLUME_CLAIMS};
 use machinery::meta;
 use serde_json::Value;
 
@@ -12,12 +12,22 @@ use super::revisions::{await_history, await_object, await_value, write};
 const HISTORIES: &[u8] = include_bytes!("../data/hub-5eb59f08.tar.gz");
 const APPLICATIONS: &[u8] = include_bytes!("../data/hub-05a4b817.tar.gz");
 const ROOTS: &[u8] = include_bytes!("../data/hub-58d5a8c7.tar.gz");
+const DROPS: &[u8] = include_bytes!("../data/hub-57f6d2f3.tar.gz");
 
 fn start(archive: &[u8]) -> Up {
     let folder = tempfile::tempdir().unwrap();
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(archive));
     archive.unpack(folder.path().join("data")).unwrap();
-    Up::start_in(&bench(), folder, &["--members", "2"])
+    // Search would connect before the agents renew their expired tokens, and the hub would cache those for 30 s.
+    let flags = [
+        "--members",
+        "2",
+        "--without",
+        "search",
+        "--log",
+        "warn,deployer=info",
+    ];
+    Up::start_in(&bench(), folder, &flags)
 }
 
 #[test]
@@ -124,13 +134,9 @@ fn released_revisions_copies_attachments_and_payloads_open_and_nothing_is_delete
 
     // The cluster has run the first revision, so its Job is not due.
     expect(&up, "rollout undo large", 0, &["rolled back to revision 1"]);
-    await_object(
-        &up,
-        "member-1",
-        &fleet_api::kubernetes::CONFIG_MAPS,
-        ("default", "version"),
-        |it| it["data"]["v"] == "1",
-    );
+    await_object(&up, "member-1", &CONFIG_MAPS, ("default", "version"), |it| {
+        it["data"]["v"] == "1"
+    });
     eventually(&up, "status", 0, &["3/3 available"]);
     assert_eq!(
         [job(Value::is_object), claim()].each_ref().map(meta::uid),
@@ -184,4 +190,37 @@ fn a_released_root_opens_with_its_index_its_retained_data_and_the_hubs_identity(
         is_wanted,
     );
     assert_eq!(meta::uid(&after), meta::uid(&before[0]));
+}
+
+#[test]
+fn a_released_drop_waits_for_its_receiver_and_a_released_exclusion_holds() {
+    let up = start(DROPS);
+    let map = |name: &str, condition: fn(&Value) -> bool| {
+        await_object(&up, "member-1", &CONFIG_MAPS, ("default", name), condition)
+    };
+    let versions = format!("tombolo/{0} tombolo/{0}", env!("CARGO_PKG_VERSION"));
+    eventually(&up, "get mcls -A -o jsonpath={..agentVersion}", 0, &[&versions]);
+    eventually(
+        &up,
+        "status old",
+        0,
+        &["member-1, member-2: ConfigMap default/dropped stays until default/new is rolled out"],
+    );
+    eventually(&up, "status fleet", 1, &["3/3 available"]);
+    let [moved, legacy, ..] =
+        ["moved", "legacy", "dropped", "shop", "old", "new"].map(|it| map(it, |it| it["data"]["v"] == "1"));
+    let log = up.process.output();
+    assert!(!log.contains("object applied"), "{log}");
+
+    expect(&up, "rollout approve new", 0, &["revision 2"]);
+    map("dropped", Value::is_null);
+    assert_eq!(
+        meta::uid(&map("moved", |it| it["data"]["v"] == "2")),
+        meta::uid(&moved)
+    );
+
+    // Deleting the root deletes only what it does not exclude.
+    expect(&up, "delete source fleet", 0, &["deleted"]);
+    map("shop", Value::is_null);
+    assert_eq!(meta::uid(&map("legacy", Value::is_object)), meta::uid(&legacy));
 }

@@ -90,7 +90,11 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
                 ));
             }
             let (ready, pending) = set_up(view, &setup::description(team, &bounds), &clusters, &mut desired);
-            if ready < clusters.len() {
+            let outdated = clusters
+                .iter()
+                .filter(|it| teams::is_supported(it) && ManagedCluster::view(it).has_outdated_agent())
+                .count();
+            if ready + outdated < clusters.len() {
                 let role = Team::view(team)
                     .spec()
                     .member_role()
@@ -98,6 +102,9 @@ pub(super) fn plan(view: &View<'_>) -> Plan {
                 let hint = role.map(|it| format!("spec.memberRole: a cluster needs the ClusterRole {it:?} and `tombolo join --teams --team-role {it}`"));
                 problems.extend(hint.map(|it| ("ClustersNotSetUp", it)));
                 problems.push(("ClustersNotSetUp", pending.to_text(clusters.len())));
+            } else if outdated > 0 {
+                // As the last problem, it is the condition's reason only if there is no other.
+                problems.push((reasons::AGENT_UNSUPPORTED, pending.to_text(clusters.len())));
             }
             sync(view, desired, &mut plan);
             status["namespaces"] = json!(bounds.namespaces);
@@ -297,7 +304,7 @@ mod tests {
             let clusters = clusters.map(|(name, team, feature)| {
                 let version = (name == "outdated").then_some("tombolo/0.5.0");
                 Arc::new(json!({
-                    "metadata": {"namespace": name, "name": name, "labels": {"team": team}},
+                    "metadata": {"namespace": name, "name": name, "labels": {"team": team, "name": name}},
                     "spec": {"clusterId": name}, "status": {"features": [feature], "agentVersion": version},
                 }))
             });
@@ -373,6 +380,21 @@ mod tests {
         hub.objects.push(Arc::new(stored.clone()));
         hub.edit("namespaces", json!(["shop", "more"]));
         assert!(hub.objects.iter().any(|it| **it == stored));
+    }
+
+    #[test]
+    fn an_outdated_agent_is_the_reason_only_if_nothing_else_is_wrong() {
+        for (namespaces, clusters, expected) in [
+            (json!(["shop"]), json!(["outdated"]), reasons::AGENT_UNSUPPORTED),
+            (json!(["shop"]), json!(["outdated", "own"]), "ClustersNotSetUp"),
+            (json!(["shop", "taken"]), json!(["outdated"]), "NamespaceConflict"),
+        ] {
+            let mut hub = Hub::new();
+            let selected = json!({"key": "name", "operator": "In", "values": clusters});
+            hub.edit("namespaces", namespaces);
+            hub.edit("clusterSelector", json!({"matchExpressions": [selected]}));
+            assert_eq!(hub.team.unwrap()["status"]["conditions"][0]["reason"], expected);
+        }
     }
 
     /// A rule without `resourceNames` would allow every cluster.

@@ -68,13 +68,23 @@ fn token_url(challenge: &str, repository: &str) -> Option<Url> {
     .ok()
 }
 
-fn json_of(fetched: Fetched) -> Result<Value, Finding> {
-    serde_json::from_slice(&file_of(fetched)?.1)
+fn json_of(bytes: &[u8]) -> Result<Value, Finding> {
+    serde_json::from_slice(bytes)
         .map_err(|error| format!("the registry's response is not JSON: {error}").into())
 }
 
+/// Returns the digest of the manifest that a name such as `web@sha256:…` pins.
+pub(super) fn pinned_digest(name: &str) -> Option<&str> {
+    Some(name.split_once('@')?.1)
+}
+
+fn verify(fetched: Fetched, expected: &str) -> Result<(Digest, Arc<[u8]>), Finding> {
+    let file = Some(file_of(fetched)?).filter(|it| it.0.to_string() == expected);
+    file.ok_or_else(|| format!("the download does not have the digest {expected}").into())
+}
+
 impl Remotes {
-    /// Returns the archive of a chart. `version` may be a range, or empty for the newest.
+    /// Returns the archive of a chart. `version` may be a range, or empty for the newest. A [`pinned_digest`] overrides it.
     pub(crate) fn chart(&self, repo: &str, name: &str, version: &str) -> Result<Arc<[u8]>, Finding> {
         let (repo, version) = (
             repo.trim_end_matches('/'),
@@ -82,7 +92,7 @@ impl Remotes {
         );
         let found = self.as_project(&Resource::Index, repo, |it| {
             if repo.starts_with("oci://") {
-                it.pull(&format!("{repo}/{name}"), version)
+                it.pull(&format!("{repo}/{name}"), version, pinned_digest(name))
             } else {
                 it.download(repo, name, version)
             }
@@ -112,7 +122,7 @@ impl Remotes {
         )?)
     }
 
-    fn pull(&self, url: &str, version: &str) -> Result<(Digest, Arc<[u8]>), Finding> {
+    fn pull(&self, url: &str, version: &str, pinned: Option<&str>) -> Result<(Digest, Arc<[u8]>), Finding> {
         self.check(url)?;
         let repository = helm::registry::Repository {
             url,
@@ -139,7 +149,8 @@ impl Remotes {
                 credentials: registry.credentials.clone(),
                 token: None,
             };
-            let issued = json_of(self.fetch(&Resource::File, realm.as_str(), Some(&issuer))?)?;
+            let (_, issued) = file_of(self.fetch(&Resource::File, realm.as_str(), Some(&issuer))?)?;
+            let issued = json_of(&issued)?;
             registry.token = issued["token"]
                 .as_str()
                 .or(issued["access_token"].as_str())
@@ -147,7 +158,7 @@ impl Remotes {
             self.fetch(resource, &url, Some(&registry))
         };
         let mut tag = version.replace('+', "_");
-        if !is_exact(version) {
+        if pinned.is_none() && !is_exact(version) {
             let (mut tags, mut next, mut pages) = (
                 std::collections::BTreeSet::new(),
                 Some(format!("{api}/tags/list")),
@@ -168,16 +179,20 @@ impl Remotes {
             }
             helm::registry::highest_tag(version, &tags)?.clone_into(&mut tag);
         }
-        let manifest: OciImageManifest =
-            serde_json::from_value(json_of(get(&Resource::File, format!("{api}/manifests/{tag}"))?)?)
-                .unwrap_or_default();
+        let fetched = get(
+            &Resource::File,
+            format!("{api}/manifests/{}", pinned.unwrap_or(&tag)),
+        )?;
+        let (_, manifest) = match pinned {
+            Some(digest) => verify(fetched, digest)?,
+            None => file_of(fetched)?,
+        };
+        let manifest: OciImageManifest = serde_json::from_value(json_of(&manifest)?).unwrap_or_default();
         let layer = manifest
             .layers
             .iter()
             .find(|it| CHART_LAYERS.contains(&&*it.media_type));
         let expected = &*layer.ok_or("the artifact is not a chart")?.digest;
-        let blob = Some(file_of(get(&Resource::File, format!("{api}/blobs/{expected}"))?)?)
-            .filter(|it| it.0.to_string() == expected);
-        blob.ok_or_else(|| format!("the download does not have the digest {expected}").into())
+        verify(get(&Resource::File, format!("{api}/blobs/{expected}"))?, expected)
     }
 }

@@ -420,7 +420,11 @@ impl Remotes {
                 Input::Repository { url, reference } => {
                     return !self.target(url, reference).is_ok_and(|it| id.starts_with(&it.id));
                 }
-                Input::Chart { version, .. } if is_exact(version) => return false,
+                Input::Chart { name, version, .. }
+                    if is_exact(version) || charts::pinned_digest(name).is_some() =>
+                {
+                    return false;
+                }
                 Input::Chart { repo, name, version } => self.chart(repo, name, version),
                 Input::File(url) => self.file(url),
             };

@@ -65,6 +65,40 @@ async fn settle<T>(remotes: &Remotes, get: impl Fn(&Remotes) -> T) -> T {
 }
 
 #[tokio::test]
+async fn a_chart_that_is_pinned_by_digest_has_that_manifest_whatever_its_version() {
+    let digest = |text: &str| Digest::from_bytes(text.as_bytes()).to_string();
+    let manifest = |content: &str| {
+        json!({"schemaVersion": 2, "config": {"mediaType": "", "digest": "", "size": 0},
+            "layers": [{"size": 6, "mediaType": "application/tar+gzip", "digest": digest(content)}]})
+        .to_string()
+    };
+    let (pinned, newest, forged) = (manifest("pinned"), manifest("newest"), digest("forged"));
+    let pin = digest(&pinned);
+    let own = serve(move |path, _| match path.rsplit('/').next().unwrap() {
+        "list" => ok(json!({"tags": ["2.0.0"]})),
+        it if it == digest(&pinned) => ok(&pinned),
+        it if it == digest("pinned") => ok("pinned"),
+        it if it == digest("newest") => ok("newest"),
+        _ => ok(&newest),
+    })
+    .await;
+    let registry = own.url.replace("http", "oci");
+    let remotes = remotes(&own, &[&own.url, &registry], "s3cr3t", &Attempt::default());
+    let pull =
+        async |name: &str, version: &str| settle(&remotes, |it| it.chart(&registry, name, version)).await;
+
+    assert_eq!(&*pull("web", "").await.unwrap(), b"newest");
+    for version in ["", "2.x", "2.0.0"] {
+        assert_eq!(&*pull(&format!("web@{pin}"), version).await.unwrap(), b"pinned");
+    }
+    let error = pull(&format!("web@{forged}"), "").await.unwrap_err().to_string();
+    assert!(
+        error.contains(&format!("does not have the digest {forged}")),
+        "{error}"
+    );
+}
+
+#[tokio::test]
 async fn no_response_leads_a_request_or_a_credential_to_another_host() {
     type Get = fn(&Remotes, &str) -> Result<Arc<[u8]>, Finding>;
     let cases: [Get; 5] = [

@@ -331,6 +331,34 @@ async fn an_object_is_pruned_only_if_the_policy_says_so_and_another_remains() {
 }
 
 #[tokio::test]
+async fn an_upgrade_neither_suspends_the_children_of_a_manual_parent_nor_counts_as_its_sync() {
+    let earlier = json!({"metadata": {"annotations": {fleet_api::roots::FIRST_TRANSLATION: null}}});
+    let corrected =
+        json!({"status": {"revision": {"correction": {"appliedDigest": "a", "message": "waits"}}}});
+    let directories = files(&parent(MANUAL), &app("x", "map", "b", ""));
+    for (patches, is_child_suspended, is_synced) in [
+        (&[][..], true, true),
+        (&[&earlier][..], false, true),
+        (&[&earlier, &corrected][..], false, false),
+    ] {
+        let mut hub = hub();
+        hub.deliver(&directories).await;
+        let source = Arc::make_mut(&mut hub.live.get_mut("r.parent").unwrap().source);
+        patches.iter().for_each(|it| merge_patch(source, it));
+        let all = hub.plan(&directories).await;
+        let record = meta::annotation(
+            &all.planned["r.parent"].source,
+            "apps.tombolo.io/applied-definitions",
+        );
+        assert_eq!(
+            (all.planned["r.x"].suspended_by.is_some(), record.is_some()),
+            (is_child_suspended, is_synced),
+            "{patches:?}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn an_application_that_changes_its_destination_leaves_its_objects_behind() {
     for (before, after, expected) in [
         (
