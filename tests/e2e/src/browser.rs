@@ -147,7 +147,7 @@ impl Browser {
 
     /// Sets the width of the window, and the `light` or `dark` color scheme.
     pub fn emulate(&self, width: u32, scheme: &str) {
-        let metrics = json!({"width": width, "height": 400, "deviceScaleFactor": 1.5, "mobile": false});
+        let metrics = json!({"width": width, "height": 400, "deviceScaleFactor": 1, "mobile": false});
         self.devtools("Emulation.setDeviceMetricsOverride", &metrics);
         self.devtools(
             "Emulation.setEmulatedMedia",
@@ -161,7 +161,7 @@ impl Browser {
     /// When the browser returns none.
     pub fn screenshot(&self) -> Vec<u8> {
         let clip = self.evaluate(
-            "({x: 0, y: 0, scale: 1, width: innerWidth, height: Math.min(2400, document.body.scrollHeight)})",
+            "({x: 0, y: 0, scale: 1.5, width: innerWidth, height: Math.min(2400, document.body.scrollHeight)})",
         );
         let image = self.devtools(
             "Page.captureScreenshot",

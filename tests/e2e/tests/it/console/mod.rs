@@ -33,15 +33,22 @@ fn check_page(browser: &Browser, name: &str) {
     if browser.evaluate("document.scripts.length") != 0 {
         browser.await_text("#live", "Live");
     }
-    for (width, scheme) in [(400, "light"), (1280, "dark"), (1280, "light")] {
+    let screenshots = std::env::var_os("TOMBOLO_SCREENSHOTS");
+    // The dark scheme has the same layout.
+    let views: &[(u32, &str)] = if screenshots.is_some() {
+        &[(400, "light"), (1280, "dark"), (1280, "light")]
+    } else {
+        &[(400, "light"), (1280, "light")]
+    };
+    for &(width, scheme) in views {
         browser.emulate(width, scheme);
         let overflow = browser.evaluate("document.documentElement.scrollWidth - innerWidth");
         assert!(
             overflow.as_i64().unwrap() <= 0,
             "{name} is {overflow} pixels too wide at {width}"
         );
-        if let Some(folder) = std::env::var_os("TOMBOLO_SCREENSHOTS") {
-            let file = Path::new(&folder).join(format!("{name}-{width}-{scheme}.png"));
+        if let Some(folder) = &screenshots {
+            let file = Path::new(folder).join(format!("{name}-{width}-{scheme}.png"));
             std::fs::write(file, browser.screenshot()).unwrap();
         }
     }
