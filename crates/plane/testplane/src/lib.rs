@@ -21,6 +21,10 @@ use kube_http::UserInfo;
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
+/// The programs' allocator. With the system's, these tests spend an eighth of their time on allocation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The initial wall time of tests, in seconds since the epoch.
 pub const START_TIME: i64 = 1_800_000_000;
 /// The poll interval while waiting.
