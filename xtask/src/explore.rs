@@ -1,5 +1,6 @@
 //! The simulation, the explorer of deletion faults and the twin tests, with the programs that they need.
 
+use std::path::Path;
 use std::process::Command;
 
 use crate::{realkube, shell};
@@ -20,21 +21,23 @@ fn start(program: &str, peers: &[&'static str], arguments: &[&str]) -> anyhow::R
     if arguments.contains(&"--real") || !peers.is_empty() {
         binaries.extend(realkube::CLUSTER.iter().filter(|it| **it != "kubectl"));
     }
-    let kit = realkube::build(&binaries)?.join("bin");
+    let kit = realkube::build(&binaries)?;
     // With the whole workspace's features, so that nothing is built twice.
     let mut build = shell::cargo(&["build", "--quiet", "--locked", "--workspace", "--bin", program]);
     if !arguments.iter().any(|it| it.starts_with("--binary")) {
         build.args(["--bin", "tombolo"]);
     }
     shell::run(&mut build)?;
-    let programs = shell::target().join("debug");
-    let mut command = Command::new(programs.join(program));
+    let binary = shell::target().join("debug/tombolo");
+    shell::run(command(program, &kit, &binary).args(arguments))
+}
+
+/// Returns the command of the built explorer or twin tests. `kit` is the folder with `bin/`, and `binary` the program under test.
+pub(crate) fn command(program: &str, kit: &Path, binary: &Path) -> Command {
+    let mut command = Command::new(shell::target().join("debug").join(program));
+    command.arg("--kit").arg(kit.join("bin"));
+    command.arg("--binary").arg(binary);
     command
-        .arg("--kit")
-        .arg(kit)
-        .arg("--binary")
-        .arg(programs.join("tombolo"));
-    shell::run(command.args(arguments))
 }
 
 /// Runs the twin tests with arguments.

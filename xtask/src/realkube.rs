@@ -19,7 +19,7 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What only the long tests run.
-pub(crate) const LONG: [&str; 10] = [
+pub(crate) const LONG: [&str; 9] = [
     "kubeadm",
     "crictl",
     "agnhost",
@@ -28,14 +28,14 @@ pub(crate) const LONG: [&str; 10] = [
     "inventory",
     "fluxwait",
     "flux-controllers",
-    "argocd",
-    "redis-server",
+    "informer",
 ];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 12] = [
+pub(crate) const PROGRAMS: [&str; 13] = [
     "oidc-provider",
-    "informer",
+    "argocd",
+    "redis-server",
     "helm3",
     "helm4",
     "flux",

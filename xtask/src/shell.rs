@@ -28,7 +28,7 @@ pub(crate) fn complain(text: &str) {
 }
 
 /// Runs a named step and says how long it took.
-pub(crate) fn step(name: &str, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub(crate) fn step<T>(name: &str, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     say(&format!("==> {name}"));
     let start = Instant::now();
     let outcome = work().with_context(|| format!("{name} failed"));

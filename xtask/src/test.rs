@@ -18,14 +18,14 @@ const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// The explorer's histories that always run. Among them are a rollback, an undo, a failed release, hooks and marks.
 const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878";
-/// Histories of `--commits` for [`long`], in which objects move into and out of charts across a rollback.
+/// Histories of `--commits`, in which objects move into and out of charts across a rollback.
 const EXPLORER_COMMIT_SEEDS: &str = "65,148,170407674,195568023,365755351,738433766,738433779,857938090";
 
 /// The scenarios that [`long`] plays to Flux and Argo CD again.
 const TWINS_SAMPLE: [&str; 4] = ["/prune", "/failures", "hooks", "parent"];
 
-/// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 64] = [
+/// Parts of the names of the end-to-end tests that only [`long`] runs.
+const LONG_TESTS: &[&str] = &[
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -57,8 +57,6 @@ const LONG_TESTS: [&str; 64] = [
     "delivery::an_operator_is",
     "edge::process::thousands_of_watchers",
     "first_hour::gitops::moving::one_dry_run",
-    "first_hour::guards::teams_and_tenants",
-    "first_hour::guide::",
     "first_hour::manual::",
     "first_hour::platforms::a_cluster_joins_a_hub_without",
     "first_hour::recovery::",
@@ -66,7 +64,6 @@ const LONG_TESTS: [&str; 64] = [
     "recovery::a_cluster_leaves_one_hub",
     "rollouts::a_bad_version",
     "search::real_clusters",
-    "teams::two_teams_share_a_hub",
     "templates_endpoint::standard_tools",
     // Faults that the crates' tests cover with a scripted server.
     "placement::",
@@ -116,15 +113,12 @@ const NEWEST_TESTS: [&str; 8] = [
 const OLDEST_TESTS: [&str; 2] = ["real_kubernetes::", "edge::first_steps::"];
 
 /// The end-to-end tests of [`versions`], `bench helm`, `bench traffic`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
-const OTHER_COMMANDS_TESTS: [&str; 8] = [
+const OTHER_COMMANDS_TESTS: [&str; 5] = [
     "traffic_bench::",
     "versions::",
     "charts_bench::",
     "delivery::other_peoples_applications",
     "skew::",
-    "first_hour::earlier_commands::",
-    "first_hour::gitops::releases::a_corrected_translation",
-    "first_hour::gitops::roots::a_corrected_translation",
 ];
 
 /// The limit of end-to-end tests that run at a time; one may start three control planes.
@@ -169,13 +163,6 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
                 explore::twins(&[&["--original"], &TWINS_SAMPLE[..]].concat())
             })?;
         }
-        if part.is_none_or(|it| it == "explorer") {
-            let (binary, port) = (binary(), shell::free_ports()?.to_string());
-            let common = ["--binary", &binary.to_string_lossy(), "--port", &port];
-            shell::step("the explorer", || {
-                explore::run(&[&["--commits", "--seeds", EXPLORER_COMMIT_SEEDS], &common[..]].concat())
-            })?;
-        }
         let image = test_image()?;
         let mut command = end_to_end(&directory, &["--test", "end_to_end"]);
         command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
@@ -213,7 +200,11 @@ fn versions() -> anyhow::Result<()> {
             shell::run(&mut command)
         })
     };
-    let newest = run("newest", &binaries(), &NEWEST_TESTS);
+    let newest = run(
+        "newest",
+        &[&binaries()[..], &["informer"]].concat(),
+        &NEWEST_TESTS,
+    );
     if !shell::has("micromamba", "--version") {
         return newest.and(skipped::step(
             "the tests on the oldest Kubernetes",
@@ -244,13 +235,18 @@ fn steps(crate_tests: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     };
     build()?;
     kubernetes.wait()?;
-    real_kubernetes_and_lints()?;
-    let (binary, port) = (binary(), shell::free_ports()?.to_string());
-    let common = ["--binary", &binary.to_string_lossy(), "--port", &port];
-    shell::step("the twin tests", || explore::twins(&common))?;
-    shell::step("the explorer", || {
-        explore::run(&[&["--seeds", EXPLORER_SEEDS], &common[..]].concat())
-    })
+    shell::step("the tables of built-in types", codegen::check_builtin)?;
+    let lints = end_to_end_with_lints()?;
+    let binary = binary();
+    let play = |name: &str, program: &str, arguments: &[&str]| {
+        let mut command = explore::command(program, &realkube::directory(), &binary);
+        shell::step(name, || shell::run(command.args(arguments)))
+    };
+    play("the twin tests", "twins", &[])?;
+    play("the explorer's edits", "explorer", &["--seeds", EXPLORER_SEEDS])?;
+    let commits = ["--commits", "--seeds", EXPLORER_COMMIT_SEEDS];
+    play("the explorer's commits", "explorer", &commits)?;
+    lints.wait()
 }
 
 /// Runs the chosen end-to-end tests of Kubernetes that have `part` in their names, or `all`.
@@ -324,9 +320,10 @@ pub(crate) fn traffic_bench(parts: &[&str]) -> anyhow::Result<()> {
     shell::run(command.env("RUST_TEST_THREADS", PARTS.len().to_string()))
 }
 
-/// Builds both programs with the whole workspace's features, so that they share the build of `cargo test`.
+/// Builds the programs with the whole workspace's features, so that they share the build of `cargo test`.
 fn build() -> anyhow::Result<()> {
-    let line = "build --quiet --locked --workspace --bin tombolo --bin tombolo-node --test end_to_end";
+    let line = "build --quiet --locked --workspace --bin tombolo --bin tombolo-node --bin twins --bin explorer \
+                --test end_to_end";
     shell::step("build the programs and the end-to-end tests", || {
         shell::run(&mut shell::cargo(&line.split(' ').collect::<Vec<_>>()))
     })
@@ -351,23 +348,22 @@ fn binaries() -> Vec<&'static str> {
     [&realkube::CLUSTER[..], &realkube::PROGRAMS, &realkube::NODE].concat()
 }
 
-/// The lints use the processor time in which the tests wait.
-fn real_kubernetes_and_lints() -> anyhow::Result<()> {
-    shell::step("the tables of built-in types", codegen::check_builtin)?;
+/// Runs the end-to-end tests, and returns the lints, which use the processor time in which these and later tests wait.
+fn end_to_end_with_lints() -> anyhow::Result<Background> {
     let image = test_image()?;
+    let mut command = end_to_end(&realkube::directory(), &["--test", "end_to_end"]);
+    command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
+    let others = LONG_TESTS
+        .iter()
+        .chain(&OTHER_COMMANDS_TESTS)
+        .chain(&["serial::"])
+        .flat_map(|it| ["--skip", it]);
     shell::step("end to end on real Kubernetes", || {
-        let mut command = end_to_end(&realkube::directory(), &["--test", "end_to_end"]);
-        command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
-        let others = LONG_TESTS
-            .iter()
-            .chain(&OTHER_COMMANDS_TESTS)
-            .chain(&["serial::"])
-            .flat_map(|it| ["--skip", it]);
         // Cargo holds the lock on the target directory until the tests start, and the lints hold it until they end.
         let (tests, lints) = shell::run_and_at_first_output(command.args(others), || {
             Background::start("lints", Command::new(std::env::current_exe()?).arg("lints"))
         })?;
-        tests.and(lints.and_then(Background::wait))
+        tests.and(lints)
     })
 }
 
@@ -398,13 +394,9 @@ fn end_to_end(directory: &Path, targets: &[&str]) -> Command {
         .args(["--", "--nocapture"])
         .env("TOMBOLO_REALKUBE", directory)
         .env("TOMBOLO_BINARY", binary());
-    if std::env::var_os("RUST_TEST_THREADS").is_none() {
-        // The tests mostly wait, but a starting control plane takes a whole core.
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        command.env(
-            "RUST_TEST_THREADS",
-            (cores + 1).min(MOST_END_TO_END_TESTS).to_string(),
-        );
-    }
+    // The tests mostly wait, but a starting control plane takes a whole core.
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = (cores + 1).min(MOST_END_TO_END_TESTS);
+    command.env("RUST_TEST_THREADS", threads.to_string());
     command
 }
