@@ -69,7 +69,7 @@ impl Hub {
             backups: None,
             extensions: Vec::new(),
             exit_when_ready: false,
-            without: Vec::new(),
+            without: vec![standalone::Role::Search, standalone::Role::Pools],
             rotate_ca,
             rotate_token_key: false,
             settings: standalone::Settings::default(),

@@ -14,6 +14,8 @@ use serde_json::json;
 use super::revisions::{own, settings, write};
 use super::{PATIENCE, bench};
 
+const WITHOUT: &str = "--without=search,pools,console";
+
 async fn connect(up: &Up) -> Hub {
     let location = HubLocation {
         kubeconfig: Some(up.data().join("kubeconfig")),
@@ -23,9 +25,16 @@ async fn connect(up: &Up) -> Hub {
 }
 
 #[test]
-fn a_selector_without_a_value_is_refused_in_flags_files_and_on_the_hub() {
-    let up = Up::start(&bench(), &["--members", "1"]);
-    write(&up, "app.yaml", &[settings("app", "one")]);
+fn unsafe_requests_are_refused_and_unused_tokens_are_deleted() {
+    let up = Up::start(&bench(), &["--members=1", WITHOUT]);
+    a_selector_without_a_value_is_refused_in_flags_files_and_on_the_hub(&up);
+    a_viewer_is_told_which_permission_the_content_needs(&up);
+    an_operator_cannot_have_the_garbage_collector_delete_a_cluster_or_rollout(&up);
+    the_shared_token_of_simulated_members_goes_with_them(up);
+}
+
+fn a_selector_without_a_value_is_refused_in_flags_files_and_on_the_hub(up: &Up) {
+    write(up, "app.yaml", &[settings("app", "one")]);
     for command in [
         "apply -f app.yaml",
         "create -f app.yaml",
@@ -42,15 +51,15 @@ fn a_selector_without_a_value_is_refused_in_flags_files_and_on_the_hub() {
         "recovery release --all",
     ] {
         expect(
-            &up,
+            up,
             &format!("{command} --selector="),
             2,
             &["would match everything"],
         );
-        expect(&up, &format!("{command} --selector=env!="), 2, &["has no value"]);
+        expect(up, &format!("{command} --selector=env!="), 2, &["has no value"]);
     }
     expect(
-        &up,
+        up,
         "apply -f app.yaml --subscription app --to env!=",
         2,
         &["has no value"],
@@ -58,7 +67,7 @@ fn a_selector_without_a_value_is_refused_in_flags_files_and_on_the_hub() {
 
     let unset = json!({"matchLabels": {"env": null}});
     write(
-        &up,
+        up,
         "waves.yaml",
         &[json!({"waves": [{"clusterSelector": unset}]})],
     );
@@ -68,11 +77,11 @@ fn a_selector_without_a_value_is_refused_in_flags_files_and_on_the_hub() {
         "clusters upgrade --image a:1",
     ] {
         let problem = "waves.yaml: spec.waves[0].clusterSelector.matchLabels.env has no value";
-        expect(&up, &format!("{command} --rollout waves.yaml"), 2, &[problem]);
+        expect(up, &format!("{command} --rollout waves.yaml"), 2, &[problem]);
     }
 
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let hub = connect(&up).await;
+        let hub = connect(up).await;
         for selector in [unset, json!({"matchLabels": null}), json!(null)] {
             let spec = json!({"subscription": "app", "target": {"kind": "ConfigMap", "name": "app"}, "patch": {"data": {"v": "2"}}, "clusterSelector": selector});
             let created = hub.client.create(&OVERRIDES, Some("default"), &own("Override", "o", &spec)).await;
@@ -82,13 +91,11 @@ fn a_selector_without_a_value_is_refused_in_flags_files_and_on_the_hub() {
     });
 }
 
-#[test]
-fn a_viewer_is_told_which_permission_the_content_needs() {
-    let up = Up::start(&bench(), &["--members", "1"]);
+fn a_viewer_is_told_which_permission_the_content_needs(up: &Up) {
     let [members, viewers] = ["developer", "viewer"].map(|name| json!([{"kind": "User", "name": name}]));
     let team = json!({"namespaces": ["shop"], "clusterSelector": {}, "members": members, "viewers": viewers});
-    write(&up, "team.yaml", &[own("Team", "shop", &team)]);
-    expect(&up, "create -f team.yaml", 0, &[]);
+    write(up, "team.yaml", &[own("Team", "shop", &team)]);
+    expect(up, "create -f team.yaml", 0, &[]);
     let admin = std::fs::read_to_string(up.data().join("kubeconfig")).unwrap();
     let [developer, viewer] = ["developer", "viewer"].map(|name| {
         let mut kubeconfig = codec::yaml::parse_one(&admin).unwrap();
@@ -96,9 +103,9 @@ fn a_viewer_is_told_which_permission_the_content_needs() {
         std::fs::write(up.folder.path().join(name), kubeconfig.to_string()).unwrap();
         format!("--kubeconfig {name}")
     });
-    write(&up, "app.yaml", &[settings("app", "one")]);
+    write(up, "app.yaml", &[settings("app", "one")]);
     eventually(
-        &up,
+        up,
         &format!("apply -f app.yaml -n shop --subscription shop/app --to-all {developer}"),
         0,
         &[],
@@ -107,20 +114,18 @@ fn a_viewer_is_told_which_permission_the_content_needs() {
         "render shop/app --cluster member-1",
         "get descriptions -A -o yaml",
     ] {
-        eventually(&up, &format!("{command} {developer}"), 0, &["app"]);
+        eventually(up, &format!("{command} {developer}"), 0, &["app"]);
         eventually(
-            &up,
+            up,
             &format!("{command} {viewer}"),
             1,
             &["needs permission to list descriptions.apps.clusternet.io"],
         );
     }
-    expect(&up, &format!("get descriptions -A {viewer}"), 0, &["Generic"]);
+    expect(up, &format!("get descriptions -A {viewer}"), 0, &["Generic"]);
 }
 
-#[test]
-fn an_operator_cannot_have_the_garbage_collector_delete_a_cluster_or_rollout() {
-    let up = Up::start(&bench(), &["--members", "1"]);
+fn an_operator_cannot_have_the_garbage_collector_delete_a_cluster_or_rollout(up: &Up) {
     let binding = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "operator"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "tombolo:fleet-operator"},
@@ -133,7 +138,7 @@ fn an_operator_cannot_have_the_garbage_collector_delete_a_cluster_or_rollout() {
     );
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (admin, objects) = runtime.block_on(async {
-        let admin = connect(&up).await.client;
+        let admin = connect(up).await.client;
         admin
             .create(&CLUSTER_ROLE_BINDINGS, None, &binding)
             .await
@@ -164,9 +169,7 @@ fn an_operator_cannot_have_the_garbage_collector_delete_a_cluster_or_rollout() {
     }
 }
 
-#[test]
-fn the_shared_token_of_simulated_members_goes_with_them() {
-    let mut up = Up::start(&bench(), &["--members", "1"]);
+fn the_shared_token_of_simulated_members_goes_with_them(mut up: Up) {
     let count = |up: &Up| {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let hub = connect(up).await;
@@ -184,6 +187,6 @@ fn the_shared_token_of_simulated_members_goes_with_them() {
     };
     let with_members = count(&up);
     up.process.kill();
-    let up = Up::start_in(&bench(), up.folder, &[]);
+    let up = Up::start_in(&bench(), up.folder, &[WITHOUT]);
     assert_eq!(count(&up), with_members - 1);
 }

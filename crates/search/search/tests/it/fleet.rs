@@ -301,28 +301,41 @@ async fn storage(folder: &Path) -> (StorageConfig, String) {
     (config, database)
 }
 
-/// Runs all the other tests of this binary again, in a child process that uses `engine` as the database.
-fn run_all_on(engine: Engine) {
+/// The tests whose outcome depends on the database: its limits, its numbers, its journal, and a restore. `catalog`'s own
+/// tests compare the queries on all three.
+const DATABASE_TESTS: [&str; 9] = [
+    "access::objects_are_authorized_by_cluster_namespace_and_resource",
+    "coverage::an_oversized_object_does_not_block_sync",
+    "coverage::an_unstorable_object_is_reported_until_fixed_or_deleted",
+    "coverage::history_survives_a_change_of_the_stored_version",
+    "coverage::responses_warn_immediately_after_a_restore_despite_new_writes",
+    "history::changes_are_listed_with_their_time_bounds",
+    "queries::ambiguous_queries_are_rejected_or_get_a_warning",
+    "sync::a_restart_resumes_unless_the_member_was_rolled_back",
+    "watch::watches_same_named_objects_in_two_clusters_and_resumes_after_a_restart",
+];
+
+/// Runs [`DATABASE_TESTS`] again, in a child process that uses `engine` as the database.
+fn run_database_tests_on(engine: Engine) {
     if std::env::var_os(DATABASE_ENV_VAR).is_some() || !engine.is_installed() {
         return;
     }
     let mut tests = std::process::Command::new(std::env::current_exe().unwrap());
+    tests.arg("--exact").args(DATABASE_TESTS);
     let output = tests.env(DATABASE_ENV_VAR, engine.name()).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-    );
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let all_passed = format!(" {} passed;", DATABASE_TESTS.len());
+    assert!(output.status.success() && text.contains(&all_passed), "{text}");
 }
 
 #[test]
-fn all_pass_on_postgres() {
-    run_all_on(Engine::Postgres);
+fn the_database_tests_pass_on_postgres() {
+    run_database_tests_on(Engine::Postgres);
 }
 
 #[test]
-fn all_pass_on_mysql() {
-    run_all_on(Engine::Mysql);
+fn the_database_tests_pass_on_mysql() {
+    run_database_tests_on(Engine::Mysql);
 }
 
 pub(crate) struct Host {
