@@ -5,7 +5,7 @@ use e2e::cli::{eventually, expect};
 use serde_json::{Value, json};
 
 use super::revisions::{await_value, own, settings, write};
-use super::{bench, git};
+use super::{git, start_fleet};
 
 fn commit(up: &Up) {
     git(up, "-C deploy add .");
@@ -24,7 +24,7 @@ fn plan(up: &Up, name: &str, part: &str) -> String {
 
 /// Delivers the Sources `a`, which needs approvals, and `b`. `owner` has the ConfigMap `moved` in `more.yaml`.
 fn start(owner: &str) -> Up {
-    let up = Up::start(&bench(), &["--members", "2", "--allow-local-sources"]);
+    let up = start_fleet("2", &[]);
     git(&up, "init -b main deploy");
     let waves = json!({"subscription": "a", "waves": [{"name": "all", "count": 2, "approval": true}]});
     let mut rollout = own("Rollout", "a", &waves);
@@ -85,8 +85,14 @@ fn an_object_moves_with_an_edit_while_its_old_application_is_rolled_back() {
 }
 
 #[test]
-fn a_drop_waits_for_an_application_that_the_commit_only_edits() {
+fn commits_wait_for_approvals() {
     let up = start("b");
+    a_drop_waits_for_an_application_that_the_commit_only_edits(&up);
+    eventually(&up, "get rollout a", 0, &["Complete"]);
+    a_failed_job_that_is_not_deleted_yet_does_not_fail_the_fix(&up);
+}
+
+fn a_drop_waits_for_an_application_that_the_commit_only_edits(up: &Up) {
     std::fs::remove_file(up.folder.path().join("deploy/b/more.yaml")).unwrap();
     let path = up.folder.path().join("deploy/a/a.yaml");
     std::fs::write(
@@ -96,36 +102,34 @@ fn a_drop_waits_for_an_application_that_the_commit_only_edits() {
             .replace(r#""v":"1""#, r#""v":"2""#),
     )
     .unwrap();
-    plan(&up, "b", "default/moved, after default/a");
+    plan(up, "b", "default/moved, after default/a");
 
-    deliver(&up);
+    deliver(up);
     eventually(
-        &up,
+        up,
         "status",
         0,
         &["member-1, member-2: ConfigMap default/moved stays until default/a"],
     );
-    eventually(&up, "rollout approve a", 0, &[]);
-    await_value(&up, "a", ["2", "2"]);
-    eventually(&up, "status", 0, &["No problems"]);
+    eventually(up, "rollout approve a", 0, &[]);
+    await_value(up, "a", ["2", "2"]);
+    eventually(up, "status", 0, &["No problems"]);
 }
 
-#[test]
-fn a_failed_job_that_is_not_deleted_yet_does_not_fail_the_fix() {
-    let up = start("b");
+fn a_failed_job_that_is_not_deleted_yet_does_not_fail_the_fix(up: &Up) {
     let mut job = failing_job();
     job["metadata"]["finalizers"] = json!(["example.com/slow"]);
     for (object, phase) in [(job, "RolledBack"), (settings("fix", "1"), "Complete")] {
-        write(&up, "deploy/a/more.yaml", &[object]);
-        deliver(&up);
-        eventually(&up, "rollout approve a", 0, &[]);
-        eventually(&up, "get rollout a", 0, &[phase]);
+        write(up, "deploy/a/more.yaml", &[object]);
+        deliver(up);
+        eventually(up, "rollout approve a", 0, &[]);
+        eventually(up, "get rollout a", 0, &[phase]);
     }
 }
 
 #[test]
 fn fail_fast_applies_to_a_job_that_has_failed_already() {
-    let up = Up::start(&bench(), &["--members", "1"]);
+    let up = start_fleet("1", &[]);
     let mut rollout = own(
         "Rollout",
         "a",

@@ -7,20 +7,11 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::revisions::{await_history, await_object, await_value, own, settings, write};
-use super::{bench, git};
+use super::{git, start_fleet};
 
 /// A hub with one member for staging and one for production, and an empty repository.
 fn start() -> Up {
-    let up = Up::start(
-        &bench(),
-        &[
-            "--members",
-            "2",
-            "--without",
-            "search,pools",
-            "--allow-local-sources",
-        ],
-    );
+    let up = start_fleet("2", &[]);
     eventually(&up, "clusters label member-1 env=staging", 0, &[]);
     eventually(&up, "clusters label member-2 env=prod", 0, &[]);
     git(&up, "init -b main deploy");
@@ -210,9 +201,7 @@ fn edits_reach_only_their_directory(up: &Up, uid: &str) {
     live(up, "member-2", "other", false);
 }
 
-#[test]
-fn a_new_kind_may_differ_between_directories() {
-    let up = start();
+fn a_new_kind_may_differ_between_directories(up: &Up) {
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"size": {"type": "integer"}}}});
     let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "pools.example.com"},
         "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": "Pool", "plural": "pools"},
@@ -224,12 +213,12 @@ fn a_new_kind_may_differ_between_directories() {
         ]
     };
     commit(
-        &up,
+        up,
         &[("overlays/staging", overlay(1)), ("overlays/prod", overlay(3))],
     );
-    add_overlays(&up);
-    eventually(&up, "render shop --cluster member-1", 0, &["size: 1"]);
-    eventually(&up, "render shop --cluster member-2", 0, &["size: 3"]);
+    add_overlays(up);
+    eventually(up, "render shop --cluster member-1", 0, &["size: 1"]);
+    eventually(up, "render shop --cluster member-2", 0, &["size: 3"]);
 }
 
 #[test]
@@ -373,4 +362,7 @@ fn a_hub_gets_its_teams_and_sources_from_one_url() {
     });
     expect(&up, "delete source shop", 0, &[]);
     expect(&up, "get source a", 0, &["True"]);
+
+    eventually(&up, "get source shop", 1, &["not found"]);
+    a_new_kind_may_differ_between_directories(&up);
 }

@@ -30,6 +30,18 @@ fn bench() -> Bench {
     Bench::without_kubernetes(env!("CARGO_BIN_EXE_tombolo"))
 }
 
+/// Starts a hub that only delivers, and reads local repositories. Search, pools and the console cost a third more.
+fn start_fleet(members: &str, flags: &[&str]) -> Up {
+    let common = [
+        "--members",
+        members,
+        "--without",
+        "search,pools,console",
+        "--allow-local-sources",
+    ];
+    Up::start(&bench(), &[&common[..], flags].concat())
+}
+
 /// Writes the example application, with another image, to a file in the hub's folder.
 fn write_app(up: &Up, file: &str, image: &str) {
     std::fs::write(

@@ -68,6 +68,7 @@ fn each_commit_gets_its_status_once() {
         &[
             "--members",
             "2",
+            "--without=search,pools",
             "--allow-local-sources",
             "--console-listen=127.0.0.1:0",
             "--console-url=http://localhost:1",

@@ -7,7 +7,7 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use super::revisions::{await_object, own, settings, write};
-use super::{bench, git};
+use super::{git, start_fleet};
 
 const JOBS: ApiResource = ApiResource::namespaced("batch", "v1", "jobs", "Job");
 const HOOK: &str = "argocd.argoproj.io/hook";
@@ -39,7 +39,7 @@ struct Repository(Up);
 
 impl Repository {
     fn new() -> Self {
-        let up = Up::start(&bench(), &["--members", "1", "--allow-local-sources"]);
+        let up = start_fleet("1", &[]);
         git(&up, "init -b main deploy");
         Self(up)
     }

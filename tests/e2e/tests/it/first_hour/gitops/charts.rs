@@ -40,13 +40,13 @@ fn charts_come_from_git() {
     let terminal = &mut super::open(&site);
     terminal.run("ln -sf $TOMBOLO_REALKUBE/bin/helm4 bin/helm && git init -qb main deploy");
     terminal.until(
-        "tombolo up --demo --without search,pools --allow-local-sources 2>hub.log &",
+        "tombolo up --demo --members 2 --without search,pools,console --allow-local-sources 2>hub.log &",
         &["Ctrl-C stops everything"],
     );
     terminal.run("export KUBECONFIG=.tombolo/kubeconfig");
-    terminal.run(
-        "for it in 1=staging 2=prod 3=prod; do tombolo clusters label member-${it%=*} env=${it#*=}; done",
-    );
+    for label in ["member-1 env=staging", "member-2 env=prod"] {
+        terminal.until(&format!("tombolo clusters label {label}"), &[]);
+    }
     write(
         terminal,
         &[(
@@ -238,23 +238,23 @@ fn a_chart_has_values_for_each_cluster(terminal: &mut Terminal) {
         "{plan}"
     );
     terminal.run(&format!("commit Edit && tombolo source sync web && {ready}"));
-    has(terminal, 3, "configmap web", "edit: two");
+    has(terminal, 2, "configmap web", "edit: two");
     terminal.until(
         "kubectl get subscription web -o yaml",
         &["Drifted", "data.dropped"],
     );
     terminal.run("tombolo sync web");
-    terminal.until("member 3 get secret web -o jsonpath={.data}", &[r#"{"kept""#]);
+    terminal.until("member 2 get secret web -o jsonpath={.data}", &[r#"{"kept""#]);
 
-    terminal.run("tombolo clusters label member-3 env=none --overwrite");
+    terminal.run("tombolo clusters label member-2 env=none --overwrite");
     terminal.until(
         "! tombolo status web",
-        &["values-none.yaml does not exist", "member-3"],
+        &["values-none.yaml does not exist", "member-2"],
     );
     terminal.run(
-        "tombolo clusters label member-3 env=prod --overwrite && mv deploy away && tombolo rollout undo web",
+        "tombolo clusters label member-2 env=prod --overwrite && mv deploy away && tombolo rollout undo web",
     );
-    has(terminal, 3, "configmap web", "edit: one");
+    has(terminal, 2, "configmap web", "edit: one");
     terminal.run(&format!(
         "mv away deploy && tombolo source sync web --force && {ready}"
     ));
@@ -263,7 +263,7 @@ fn a_chart_has_values_for_each_cluster(terminal: &mut Terminal) {
 fn a_rename_names_the_claim(terminal: &mut Terminal) {
     terminal.run("sed -i 's/name: web/name: shop/' deploy/base/chart.yaml");
     let note =
-        "This deletes PersistentVolumeClaim default/web-data with its data in member-1, member-2, member-3,";
+        "This deletes PersistentVolumeClaim default/web-data with its data in member-1, member-2, unless";
     expect(terminal, "! tombolo plan -f deploy --subscription web", note);
     terminal.run("git -C deploy checkout . && kubectl delete source web");
 }

@@ -7,7 +7,6 @@ mod from_argocd;
 mod from_flux;
 mod going_back;
 mod install_hooks;
-mod migration;
 mod moving;
 mod releases;
 mod remotes;

@@ -234,15 +234,19 @@ fn application_sets_get_what_argo_cd_knows_of_the_clusters() {
 }
 
 #[test]
-fn an_excluded_definition_is_never_deleted() {
-    const READY: &str = "kubectl wait source r --for=condition=Ready --timeout=2m";
-    let Some(site) = Site::enter(
-        "first_hour::gitops::moving::an_excluded_definition_is_never_deleted",
-        &[],
-    ) else {
+fn a_root_excludes_definitions_and_plans_edits() {
+    let test = "first_hour::gitops::moving::a_root_excludes_definitions_and_plans_edits";
+    let Some(site) = Site::enter(test, &[]) else {
         return;
     };
-    let terminal = &mut start(&site, "helm4", 2);
+    let terminal = &mut start(&site, "helm4", 1);
+    an_excluded_definition_is_never_deleted(terminal);
+    terminal.run("git -C deploy rm -rq .");
+    a_plan_builds_only_what_an_edit_reaches(terminal);
+}
+
+fn an_excluded_definition_is_never_deleted(terminal: &mut Terminal) {
+    const READY: &str = "kubectl wait source r --for=condition=Ready --timeout=2m";
     let release = |spec: &str| {
         format!(
             "--- {{apiVersion: helm.toolkit.fluxcd.io/v2, kind: HelmRelease, metadata: {{name: db, namespace: default}}, spec: {{{spec} chart: {{spec: \
@@ -281,8 +285,8 @@ fn an_excluded_definition_is_never_deleted() {
         "tombolo source set r --exclude base --exclude default/db --exclude misspelt && {READY}"
     ));
     e2e::contains(&shown, &["1 Excluded", "no definition is named \"misspelt\""]);
-    has(terminal, 2, "cm web", "v: two");
-    has(terminal, 2, "cm base", "v: one");
+    has(terminal, 1, "cm web", "v: two");
+    has(terminal, 1, "cm base", "v: one");
     terminal.run("tombolo source set r --include misspelt && tombolo source sync r && tombolo plan -f deploy --subscription r");
     terminal.until(
         "tombolo status r",
@@ -320,14 +324,12 @@ fn an_excluded_definition_is_never_deleted() {
     terminal.until("tombolo status r", &["r.base Excluded"]);
     terminal.run("tombolo delete source r --yes");
     terminal.until("! kubectl get sources,subscriptions -o name | grep .", &[]);
-    for member in [1, 2] {
-        terminal.until(&format!("! member {member} get cm web"), &[]);
-        expect(
-            terminal,
-            &format!("member {member} get cm base db -o jsonpath={{..data.v}}"),
-            "three installed",
-        );
-    }
+    terminal.until("! member 1 get cm web", &[]);
+    expect(
+        terminal,
+        "member 1 get cm base db -o jsonpath={..data.v}",
+        "three installed",
+    );
 }
 
 #[test]
@@ -422,15 +424,7 @@ fn argo_cds_credentials_serve_their_prefixes_and_projects() {
     );
 }
 
-#[test]
-fn a_plan_builds_only_what_an_edit_reaches() {
-    let Some(site) = Site::enter(
-        "first_hour::gitops::moving::a_plan_builds_only_what_an_edit_reaches",
-        &[],
-    ) else {
-        return;
-    };
-    let terminal = &mut start(&site, "helm4", 1);
+fn a_plan_builds_only_what_an_edit_reaches(terminal: &mut Terminal) {
     let marked = |name: &str, mark: &str| {
         map(name, "one").replace(
             "default}",

@@ -302,16 +302,21 @@ fn each_cluster_has_its_own_variables_and_a_hold_stops_only_its_dependents() {
 }
 
 #[test]
-fn a_suspended_release_stays_as_it_is() {
-    const SERVICE: &str = "{apiVersion: v1, kind: Service, metadata: {name: '{{ .Release.Name }}'}, \
-        spec: {type: '{{ .Values.type }}', ports: [{port: 80}]}}";
-    let Some(site) = Site::enter(
-        "first_hour::gitops::releases::a_suspended_release_stays_as_it_is",
-        &[],
-    ) else {
+fn a_root_drops_and_suspends_releases() {
+    let test = "first_hour::gitops::releases::a_root_drops_and_suspends_releases";
+    let Some(site) = Site::enter(test, &[]) else {
         return;
     };
     let terminal = &mut start(&site, "helm4", 1);
+    a_root_is_deleted_while_a_drop_waits(terminal);
+    terminal.until("! kubectl get sources,subscriptions -o name | grep .", &[]);
+    terminal.run("git -C deploy rm -rq .");
+    a_suspended_release_stays_as_it_is(terminal);
+}
+
+fn a_suspended_release_stays_as_it_is(terminal: &mut Terminal) {
+    const SERVICE: &str = "{apiVersion: v1, kind: Service, metadata: {name: '{{ .Release.Name }}'}, \
+        spec: {type: '{{ .Values.type }}', ports: [{port: 80}]}}";
     let all = |value: &str, is_suspended: bool| {
         let own = "valuesFrom: [{kind: Secret, name: own, valuesKey: k, targetPath: type}]";
         let values = format!("values: {{v: {value}}}");
@@ -388,15 +393,7 @@ fn a_suspended_release_stays_as_it_is() {
     terminal.until(data, &["{\"v\":\"five\"}"]);
 }
 
-#[test]
-fn a_root_is_deleted_while_a_drop_waits() {
-    let Some(site) = Site::enter(
-        "first_hour::gitops::releases::a_root_is_deleted_while_a_drop_waits",
-        &[],
-    ) else {
-        return;
-    };
-    let terminal = &mut start(&site, "helm4", 1);
+fn a_root_is_deleted_while_a_drop_waits(terminal: &mut Terminal) {
     let root = kustomization("") + &kustomization("").replace("app,", "next,");
     let map = |name: &str| {
         format!("--- {{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, namespace: default}}}}\n")

@@ -24,10 +24,9 @@ fn sources_read_only_their_remotes() {
     ) else {
         return;
     };
-    let terminal = &mut super::open(&site);
-    super::start_hub(terminal);
+    let terminal = &mut super::releases::start(&site, "helm4", 1);
     terminal.run(FUNCTIONS);
-    terminal.run("for name in deploy lib; do git init -qb main $name && git init -q --bare -b main git/repos/$name.git; done");
+    terminal.run("git init -qb main lib && for name in deploy lib; do git init -q --bare -b main git/repos/$name.git; done");
     terminal.run(
         "mkdir lib/base && echo 'resources: [../map.yaml]' > lib/base/kustomization.yaml && library one",
     );

@@ -29,7 +29,7 @@ fn sources_decrypt_and_verify() {
         checkout().join("tests/e2e/data")
     ));
     terminal.until(
-        "tombolo up --members 1 --without search,pools --allow-local-sources --log debug 2>hub.log &",
+        "tombolo up --members 1 --without search,pools,console --allow-local-sources --log debug 2>hub.log &",
         &["all ready"],
     );
     terminal.run("git init -b main deploy");

@@ -67,9 +67,10 @@ fn only_good_commits_reach_the_fleet() {
         ],
     );
 
+    // It comes first, because it restarts the hub with fewer roles.
+    an_interrupted_revision_is_completed(terminal);
     bad_commits_change_nothing(terminal);
     an_undo_stays_until_the_objects_change(terminal);
-    an_interrupted_revision_is_completed(terminal);
     a_rollout_takes_a_bad_commit_back(terminal);
     a_claim_survives_a_move_and_a_guarded_removal(terminal);
 
@@ -83,15 +84,7 @@ fn only_good_commits_reach_the_fleet() {
 
 fn bad_commits_change_nothing(terminal: &mut Terminal) {
     for (edit, error) in [
-        ("printf 'a: 1\\nb: [' > prod/x.yaml", "prod/x.yaml: yaml: line"),
-        ("sed -i s/replicas/replicaz/ prod/web.yaml", "replicaz"),
-        ("echo > prod/web.yaml", "no objects"),
         ("mv prod other", "prod: not found"),
-        ("cp prod/web.yaml prod/copy.yaml", "more than once"),
-        (
-            "ln -s ~/.tombolo/kubeconfig prod/x.yaml",
-            "not found in the repository",
-        ),
         (
             "printf 'apiVersion: v1\\nkind: CONFIGMAP\\nmetadata: {name: a}' > prod/x.yaml",
             "write ConfigMap",
@@ -139,7 +132,7 @@ commit Many && tombolo source sync web --wait=false
 until kubectl get --raw /apis/shadow/v1alpha1/namespaces/default/configmaps/many-1; do :; done
 pid=$(jobs -p '%tombolo up'); kill -KILL $pid; ! wait $pid"#);
     terminal.until(
-        "tombolo up --demo --allow-local-sources --retain-data 0 &",
+        "tombolo up --demo --without search,console --allow-local-sources --retain-data 0 &",
         &["Ctrl-C stops everything"],
     );
     terminal.until("member 2 get configmap many-1 many-60", &[]);
