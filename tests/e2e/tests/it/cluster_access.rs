@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Starts a hub with the Team `shop`. Returns it with the kubeconfig and the token of the Team's only member.
 fn start(bench: &Bench) -> (Up, PathBuf, String) {
-    let up = Up::start(bench, &["--members", "1"]);
+    let up = Up::start(bench, &["--members=1", "--without=pools,console"]);
     let admin = up.kubectl();
     admin.run("create serviceaccount tool");
     let team = json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Team", "metadata": {"name": "shop"}, "spec": {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 const OWN: &str = "11111111-1111-4111-8111-111111111111";
 const OTHER: &str = "22222222-2222-4222-8222-222222222222";
+const PHANTOM: &str = "33333333-3333-4333-8333-333333333333";
 
 /// A kubectl of whoever holds a token.
 fn holder(up: &Up, who: &str, token: &str) -> Kubectl {
@@ -52,11 +53,18 @@ fn id_of(up: &Up, name: &str) -> String {
 }
 
 #[test]
-fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
+fn stolen_credentials_are_confined_and_revoked() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "1"]);
+    let up = Up::start(&bench, &["--members=2", "--without=pools,console"]);
+    // First, because the clusters that register later never exchange their lasting credentials.
+    a_compromised_child_reaches_nothing_but_its_own(&up);
+    a_token_that_was_made_for_one_cluster_lets_in_no_other(&up);
+    a_compromised_child_is_expelled(&up);
+}
+
+fn a_token_that_was_made_for_one_cluster_lets_in_no_other(up: &Up) {
     let server = up
         .kubectl()
         .run("config view --minify -o jsonpath={.clusters[0].cluster.server}");
@@ -67,21 +75,21 @@ fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
         .expect("the token");
     let text = |key: &str| fleet_api::secret::text(&secrets["items"][0], key).expect("a part of it");
     let token = format!("{}.{}", text("token-id"), text("token-secret"));
-    let holder = holder(&up, "holder", &token);
+    let holder = holder(up, "holder", &token);
     let read = |id: &str| holder.try_run(&format!("get clsrr clusternet-{id} -o json"));
 
     // A cluster that is there, or that asks under another name, has its credential for itself.
     ask(&holder, OTHER, "edge-8");
-    granted(&up, OTHER);
-    for id in [id_of(&up, "member-1").as_str(), OTHER] {
+    granted(up, OTHER);
+    for id in [id_of(up, "member-1").as_str(), OTHER] {
         contains(&read(id).expect_err("not its own"), &["Forbidden"]);
     }
     // The own one is answered, with a credential that works.
     ask(&holder, OWN, "edge-7");
-    granted(&up, OWN);
+    granted(up, OWN);
     let answer: Value = serde_json::from_str(&read(OWN).expect("its own")).expect("JSON");
     let credential = fleet_api::secret::decode(&answer["status"]["token"]).expect("a token");
-    let child = self::holder(&up, "child", &String::from_utf8(credential).expect("text"));
+    let child = self::holder(up, "child", &String::from_utf8(credential).expect("text"));
     let cluster_namespace = answer["status"]["dedicatedNamespace"]
         .as_str()
         .expect("a namespace");
@@ -101,14 +109,9 @@ fn a_token_that_was_made_for_one_cluster_lets_in_no_other() {
 
 /// With what a stolen agent has, whatever it tries: its own namespace is all that it reaches, and of its own ManagedCluster
 /// it does not change what it is selected by.
-#[test]
-fn a_compromised_child_reaches_nothing_but_its_own() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &["--members", "2"]);
+fn a_compromised_child_reaches_nothing_but_its_own(up: &Up) {
     let hub = up.kubectl();
-    let (own, other) = (id_of(&up, "member-1"), id_of(&up, "member-2"));
+    let (own, other) = (id_of(up, "member-1"), id_of(up, "member-2"));
     let request = |id: &str| hub.json(&format!("clsrr clusternet-{id}")).expect("a request");
     let namespace_of = |id: &str| {
         request(id)["status"]["dedicatedNamespace"]
@@ -131,7 +134,7 @@ fn a_compromised_child_reaches_nothing_but_its_own() {
         "get rolebinding clusternet-managedcluster-role -n {cluster_namespace} -o jsonpath={{.subjects[0].name}}"
     ));
     let create_token = format!("create token {account} -n {cluster_namespace}");
-    let child = holder(&up, "child", hub.run(&create_token).trim());
+    let child = holder(up, "child", hub.run(&create_token).trim());
     // What an agent does.
     child.run(&format!("{create_token} --duration 10m"));
     for patch in [
@@ -194,8 +197,8 @@ fn a_compromised_child_reaches_nothing_but_its_own() {
         .expect_err("an event elsewhere");
     contains(&complaint, &["does not match event.namespace"]);
     // A cluster that never reports gets no workload.
-    ask(&child, OWN, "phantom");
-    let phantom = granted(&up, OWN);
+    ask(&child, PHANTOM, "phantom");
+    let phantom = granted(up, PHANTOM);
     let place = phantom["status"]["dedicatedNamespace"]
         .as_str()
         .expect("a namespace");
@@ -207,18 +210,13 @@ fn a_compromised_child_reaches_nothing_but_its_own() {
 
 const SUBSCRIPTION: &str = "apiVersion: apps.clusternet.io/v1alpha1\nkind: Subscription\n\
     metadata: {name: s, namespace: default}\nspec:\n  subscribers: [{clusterAffinity: {matchLabels: \
-    {clusters.clusternet.io/cluster-name: member-1}}}]\n  feeds:\n  - {apiVersion: v1, kind: ConfigMap, name: settings, \
+    {clusters.clusternet.io/cluster-name: member-2}}}]\n  feeds:\n  - {apiVersion: v1, kind: ConfigMap, name: settings, \
     namespace: default}\n";
 
 /// A child that does not want to go, and holds up what it can, goes nevertheless.
-#[test]
-fn a_compromised_child_is_expelled() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &["--members", "1"]);
+fn a_compromised_child_is_expelled(up: &Up) {
     let hub = up.kubectl();
-    let id = id_of(&up, "member-1");
+    let id = id_of(up, "member-2");
     let request = hub.json(&format!("clsrr clusternet-{id}")).expect("a request");
     let cluster_namespace = request["status"]["dedicatedNamespace"]
         .as_str()
@@ -228,7 +226,7 @@ fn a_compromised_child_is_expelled() {
     );
     let account = hub.run(&account);
     let token = hub.run(&format!("create token {account} -n {cluster_namespace}"));
-    let child = holder(&up, "child", token.trim());
+    let child = holder(up, "child", token.trim());
 
     let file = up.folder.path().join("settings.yaml");
     let template =
@@ -252,10 +250,10 @@ fn a_compromised_child_is_expelled() {
     child.with_input("create -f -", &held.to_string());
 
     hub.run(&format!(
-        "annotate mcls member-1 -n {cluster_namespace} clusters.tombolo.io/expel=true"
+        "annotate mcls member-2 -n {cluster_namespace} clusters.tombolo.io/expel=true"
     ));
     hub.run(&format!(
-        "delete mcls member-1 -n {cluster_namespace} --timeout=60s"
+        "delete mcls member-2 -n {cluster_namespace} --timeout=60s"
     ));
     let complaint = child
         .try_run(&format!("get secrets -n {cluster_namespace}"))

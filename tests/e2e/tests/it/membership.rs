@@ -8,6 +8,8 @@ use e2e::{Bench, Process, Up, contains, free_ports, tombolo, wait_for};
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(120);
+const HUB: &str = "--without=search,pools,console";
+const MEMBER: &str = "--without=scheduler,controllers,search,pools,console";
 const CLAIM: &str = "get pvc data -n shop -o jsonpath={.metadata.uid}{.metadata.deletionTimestamp}";
 
 fn write(up: &Up, file: &str, objects: &[Value]) {
@@ -55,8 +57,8 @@ fn await_removed(agent: &Process) {
 
 fn removed_clusters_stay_out(flags: &[&str]) {
     let Some(bench) = Bench::find() else { return };
-    let (mut hub, member) = (Up::start(&bench, &[]), Up::start(&bench, &[]));
-    hub.stay_here(&[]);
+    let (mut hub, member) = (Up::start(&bench, &[HUB]), Up::start(&bench, &[MEMBER]));
+    hub.stay_here(&[HUB]);
     let url = hub
         .kubectl()
         .run("config view -o jsonpath={.clusters[0].cluster.server}");
@@ -130,7 +132,10 @@ fn leaving_deletes_nothing_while_an_agent_with_a_join_file_runs() {
     };
     let charts = Charts::start(&bench, "helm4");
     charts.publish("journal", "1.0.0", None);
-    let (hub, member) = (Up::start(&bench, &[&charts.flag()]), Up::start(&bench, &[]));
+    let (hub, member) = (
+        Up::start(&bench, &[HUB, &charts.flag()]),
+        Up::start(&bench, &[MEMBER]),
+    );
     let url = hub
         .kubectl()
         .run("config view -o jsonpath={.clusters[0].cluster.server}");
@@ -174,12 +179,13 @@ fn leaving_deletes_nothing_while_an_agent_with_a_join_file_runs() {
     let before = state();
     assert_eq!((before.0.split(' ').count(), before.1.trim()), (2, "journal"));
 
-    hub.ours(&[
+    let said = hub.ours(&[
         "leave",
         "--keep-objects",
         "--child-kubeconfig",
         kubeconfig.to_str().unwrap(),
     ]);
+    contains(&said, &["shop/data kept, no longer managed"]);
     eventually(&hub, "clusters", 0, &["No clusters yet"]);
     running.stop(PATIENCE).unwrap();
     assert_eq!(state(), before);
@@ -190,7 +196,7 @@ fn a_cordoned_cluster_keeps_what_it_has_and_gets_nothing_new() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let mut up = Up::start(&bench, &["--members", "2"]);
+    let mut up = Up::start(&bench, &["--members=2", "--without=pools,console"]);
     write(&up, "shop.yaml", &shop());
     expect(&up, "apply -f shop.yaml --subscription shop --to-all", 0, &[]);
     eventually(&up, "status", 0, &["1/1 available"]);
@@ -270,7 +276,7 @@ fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let mut up = Up::start(&bench, &["--members", "1"]);
+    let mut up = Up::start(&bench, &["--members=1", "--without=pools,console"]);
     let member = up.member("member-1");
     let csi =
         json!({"driver": "none.example.com", "volumeAttributes": {"$serde_json::private::RawValue": "x"}});
@@ -348,7 +354,10 @@ fn status_reports_a_role_that_stopped_outside_the_embedded_hub() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "1", "--without", "scheduler,search,pools"]);
+    let up = Up::start(
+        &bench,
+        &["--members", "1", "--without", "scheduler,search,pools,console"],
+    );
     let add_stale_lease = |name: &str| {
         let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": name, "namespace": "clusternet-system"},
@@ -368,7 +377,7 @@ fn kubectl_wait_does_not_succeed_on_an_edit_that_no_controller_has_seen() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let running = ["--members=1", "--without=search,pools"];
+    let running = ["--members=1", HUB];
     let mut up = Up::start(&bench, &running);
     let apply = |up: &Up, value: &str| {
         let settings = object("ConfigMap", "settings", json!({"data": {"a": value}}));
@@ -382,7 +391,7 @@ fn kubectl_wait_does_not_succeed_on_an_edit_that_no_controller_has_seen() {
     apply(&up, "1");
     up.kubectl().run(&format!("{WAIT}=60s"));
 
-    up.stay_here(&["--without=search,pools,controllers"]);
+    up.stay_here(&["--without=search,pools,console,controllers"]);
     up.restart();
     apply(&up, "2");
     let refused = up.kubectl().try_run(&format!("{WAIT}=1s")).unwrap_err();

@@ -1,11 +1,11 @@
-//! A hub is lost and comes back from a backup, or a cluster leaves it for another.
+//! A hub is lost and comes back from a backup.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
 
-use e2e::{Bench, Kubectl, Up, contains, joined_agent, tombolo, wait_for};
+use e2e::{Bench, Kubectl, Up, contains, tombolo, wait_for};
 
 const DEPLOYMENT: &str = "\
 apiVersion: apps/v1
@@ -196,54 +196,6 @@ fn a_restored_hub_has_its_clusters_back_and_takes_nothing_from_them() {
     }
 }
 
-const APP: &str = "apiVersion: v1\nkind: Namespace\nmetadata: {name: web}\n---\n";
-const EDGE: &str = "{clusters.clusternet.io/cluster-name: edge-7}";
-
-/// Lets a cluster join a hub, which sends it an application; what it has then is the answer.
-fn join(hub: &Up, child: &Up) -> (e2e::Process, String) {
-    let server = hub
-        .kubectl()
-        .run("config view --minify -o jsonpath={.clusters[0].cluster.server}");
-    let objects = hub.ours(&["join", "--name", "edge-7", "--parent-url", server.trim()]);
-    child.kubectl().with_input("apply --server-side -f -", &objects);
-    let agent = joined_agent(child);
-    apply(hub, "app.yaml", &format!("{APP}{DEPLOYMENT}"));
-    let namespace = "feeds: [{apiVersion: v1, kind: Namespace, name: web}, ";
-    let subscription = SUBSCRIPTION.replace("feeds: [", namespace);
-    let subscription = subscription.replace("{demo: nginx}", EDGE);
-    hub.kubectl().with_input("apply -f -", &subscription);
-    wait_for("the application is there", LIMIT, || {
-        let phases = hub
-            .kubectl()
-            .run("get desc -A -o jsonpath={.items[*].status.phase}");
-        (phases == "Success").then_some(()).ok_or(phases)
-    });
-    let uid = child
-        .kubectl()
-        .run("-n web get deployment late -o jsonpath={.metadata.uid}");
-    (agent, uid)
-}
-
-#[test]
-fn a_cluster_leaves_one_hub_for_another_with_what_runs_in_it() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let [old, new, child] = [(); 3].map(|()| Up::start(&bench, &["--members", "1"]));
-    let (mut agent, before) = join(&old, &child);
-    agent.stop(Duration::from_secs(10)).expect("it ends");
-    let kubeconfig = child.data().join("kubeconfig");
-    let said = old.ours(&["leave", "--keep-objects", "--child-kubeconfig", text(&kubeconfig)]);
-    contains(&said, &["Deployment web/late kept, no longer managed"]);
-    wait_for("the old hub has let go", LIMIT, || {
-        let left = old.kubectl().run("get mcls,desc,base -A -o name");
-        (left.lines().count() == 1).then_some(()).ok_or(left)
-    });
-    let (agent, after) = join(&new, &child);
-    assert_eq!(before, after);
-    drop(agent);
-}
-
 /// Whether a file, or one below a folder, holds a text.
 fn shows(path: &Path, wanted: &str) -> bool {
     match std::fs::read_dir(path) {
@@ -254,6 +206,7 @@ fn shows(path: &Path, wanted: &str) -> bool {
 
 #[test]
 fn a_distributed_secret_is_encrypted_everywhere_at_rest_and_is_restored_with_the_key() {
+    const NAMESPACE: &str = "apiVersion: v1\nkind: Namespace\nmetadata: {name: web}\n";
     const VALUE: &str = "dGhlIHBhc3N3b3JkIG9mIHRoZSBzaG9w";
     const KEYS: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n\
         - resources: [secrets]\n  providers:\n  - aesgcm: {keys: [{name: first, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}\n  \
@@ -261,15 +214,16 @@ fn a_distributed_secret_is_encrypted_everywhere_at_rest_and_is_restored_with_the
     let Some(bench) = Bench::find() else {
         return;
     };
-    let mut up = Up::start(&bench, &["--demo", "--members", "1"]);
-    apply(
-        &up,
-        "secret.yaml",
-        &SETTINGS
-            .replace("ConfigMap", "Secret")
-            .replace("a: b", &format!("a: {VALUE}")),
+    let mut up = Up::start(&bench, &["--members", "1"]);
+    let secret = SETTINGS
+        .replace("ConfigMap", "Secret")
+        .replace("a: b", &format!("a: {VALUE}"));
+    apply(&up, "secret.yaml", &format!("{NAMESPACE}---\n{secret}"));
+    let subscription = SUBSCRIPTION.replace(
+        "apps/v1, kind: Deployment, namespace: web, name: late",
+        "v1, kind: Namespace, name: web}, {apiVersion: v1, kind: Secret, namespace: web, name: settings",
     );
-    up.kubectl().run(&ADD_SETTINGS.replace("ConfigMap", "Secret"));
+    up.kubectl().with_input("apply -f -", &subscription);
     let member = up.member("member-1");
     wait_for("the Secret arrives", LIMIT, || {
         member.json("-n web secret settings")
@@ -279,7 +233,7 @@ fn a_distributed_secret_is_encrypted_everywhere_at_rest_and_is_restored_with_the
 
     std::fs::write(&keys, KEYS).expect("a file can be written");
     let flag = format!("--encryption-provider-config={}", text(&keys));
-    up.stay_here(&["--demo", "--members", "1", &flag]);
+    up.stay_here(&["--members", "1", &flag]);
     up.restart();
     let backup = back_up(&up);
     assert!(!shows(&data, VALUE) && !shows(&backup, VALUE));

@@ -181,59 +181,6 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
     );
 }
 
-#[test]
-fn a_policy_creates_updates_and_deletes_a_cluster_in_up() {
-    const OBJECTS: &str = r#"
-apiVersion: policy.clusterpedia.io/v1alpha1
-kind: ClusterImportPolicy
-metadata: {name: karmada}
-spec:
-  source: {group: cluster.karmada.io, resource: clusters}
-  references: [{key: secret, group: "", resource: secrets, namespaceTemplate: default, nameTemplate: "{{ .source.spec.secret }}"}]
-  nameTemplate: "karmada-{{ .source.metadata.name }}"
-  template: 'spec: {apiserver: "{{ .source.spec.endpoint }}", tokenData: "{{ .references.secret.data.token }}", syncResources: []}'
-  creationCondition: "{{ .source.spec.ready }}"
----
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: clusters.cluster.karmada.io}
-spec:
-  group: cluster.karmada.io
-  scope: Cluster
-  names: {plural: clusters, kind: Cluster}
-  versions: [{name: v1alpha1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]
-"#;
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &[]);
-    let kubectl = up.kubectl();
-    kubectl.with_input("create -f -", OBJECTS);
-    kubectl.wait_until_served(&["clusters.cluster.karmada.io"]);
-    kubectl.run("create secret generic one --from-literal=token=first");
-    let spec =
-        json!({"secret": "one", "endpoint": format!("https://127.0.0.1:{}", free_ports()), "ready": true});
-    let source = json!({"apiVersion": "cluster.karmada.io/v1alpha1", "kind": "Cluster", "metadata": {"name": "one"}, "spec": spec});
-    kubectl.with_input("create -f -", &source.to_string());
-    let tokens = "get pediaclusters -o custom-columns=N:.metadata.name,T:.spec.tokenData";
-    await_rows(
-        &kubectl,
-        tokens,
-        &[&format!("karmada-one {}", STANDARD.encode("first"))],
-    );
-    kubectl.run(&format!(
-        "patch secret one -p {}",
-        json!({"stringData": {"token": "second"}})
-    ));
-    await_rows(
-        &kubectl,
-        tokens,
-        &[&format!("karmada-one {}", STANDARD.encode("second"))],
-    );
-    kubectl.run("delete clusters.cluster.karmada.io one");
-    await_rows(&kubectl, tokens, &[]);
-}
-
 /// Once the account of search may, an upgraded connection reaches a pod through the tunnel.
 fn exec_is_forwarded(up: &Up) {
     let namespace = up

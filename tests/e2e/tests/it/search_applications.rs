@@ -154,7 +154,11 @@ fn objects_belong_to_the_application_that_delivered_them() {
     };
     let charts = Charts::start(&bench, "helm4");
     let flag = charts.flag();
-    let mut member = Member::start(&bench, "applications", [&[&flag], &[], &[&flag]]);
+    let mut member = Member::start(
+        &bench,
+        "applications",
+        [&[&flag, "--without=pools,console"], &[], &[&flag]],
+    );
     charts.publish("web", "1.0.0", None);
     member.kubectl.run("create namespace web");
     let documents = [

@@ -26,7 +26,7 @@ fn a_root_has_a_tree_and_an_application_its_definition() {
         &bench,
         &[
             "--members",
-            "2",
+            "1",
             "--without",
             "search,pools",
             "--allow-local-sources",

@@ -11,8 +11,9 @@ fn a_watch_and_lists_outlast_the_cloud_and_a_restart() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let mut up = Up::start(&bench, &[]);
-    up.stay_here(&[]);
+    let flags = ["--without=scheduler,search,console"];
+    let mut up = Up::start(&bench, &flags);
+    up.stay_here(&flags);
     let (admin, folder) = (up.kubectl(), tempfile::tempdir().unwrap());
     let folder = folder.path();
     std::fs::write(folder.join("n"), up.ours(&["kubeconfig", "--node", "edge-1"])).unwrap();

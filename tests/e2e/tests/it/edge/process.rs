@@ -84,7 +84,7 @@ fn thousands_of_watchers_that_vanish_leave_no_sockets_and_no_memory() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &[]);
+    let up = Up::start(&bench, &["--without=scheduler,search,console"]);
     let proxy = Proxy::start(&bench, &up, "edge");
     let idle = proxy.descriptors();
     let round = || {
@@ -113,7 +113,7 @@ fn cloud_mode_forwards_the_lease_and_keeps_nothing_on_disk() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &[]);
+    let up = Up::start(&bench, &["--without=scheduler,search,console"]);
     let proxy = Proxy::start(&bench, &up, "cloud");
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     let lease = r#"{"metadata": {"name": "edge-1"}, "spec": {"holderIdentity": "edge-1"}}"#;

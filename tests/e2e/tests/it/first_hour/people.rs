@@ -26,7 +26,7 @@ fn administrators_act_under_their_names_until_they_lose_their_role() {
     };
     let terminal = &mut Terminal::open(&site);
     terminal.run(&format!(
-        "{FUNCTIONS} up hub 8443 --members 1 --without search,pools; member west 9001; member east 9002"
+        "{FUNCTIONS} up hub 8443 --members 1 --without search,pools,console; member west 9001; member east 9002"
     ));
     terminal.until(
         "cat hub.out west.out east.out",

@@ -29,11 +29,16 @@ fn refused(bench: &Bench, kubeconfig: &Path, line: &str, words: &[&str]) {
 }
 
 #[test]
-fn join_names_the_cause_before_it_creates_a_token() {
+fn join_checks_the_hub_and_adapts_to_it() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let hub = Up::start(&bench, &["--tls-san", "hub.test"]);
+    let hub = Up::start(&bench, &["--tls-san=hub.test", "--without=search,pools,console"]);
+    join_names_the_cause_before_it_creates_a_token(&bench, &hub);
+    a_cluster_joins_a_hub_whose_kube_system_cannot_be_written(&bench, &hub);
+}
+
+fn join_names_the_cause_before_it_creates_a_token(bench: &Bench, hub: &Up) {
     let admin = hub.data().join("kubeconfig");
     let url = hub
         .kubectl()
@@ -70,7 +75,7 @@ fn join_names_the_cause_before_it_creates_a_token() {
             &["--name \"West_1\""],
         ),
     ] {
-        refused(&bench, kubeconfig, &format!("join {flags}"), words);
+        refused(bench, kubeconfig, &format!("join {flags}"), words);
     }
     assert_eq!(
         hub.kubectl()
@@ -78,7 +83,7 @@ fn join_names_the_cause_before_it_creates_a_token() {
         ""
     );
 
-    let (succeeded, _, warnings) = run(&bench, &admin, &format!("join --name a --parent-url {url}"));
+    let (succeeded, _, warnings) = run(bench, &admin, &format!("join --name a --parent-url {url}"));
     assert!(succeeded && warnings.lines().count() == 1, "{warnings}");
     contains(&warnings, &["loopback", "--join-file"]);
     contains(
@@ -214,12 +219,7 @@ fn a_cluster_joins_a_hub_without_bootstrap_tokens_and_follows_it_to_another_url(
     );
 }
 
-#[test]
-fn a_cluster_joins_a_hub_whose_kube_system_cannot_be_written() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let hub = Up::start(&bench, &["--without", "search,pools"]);
+fn a_cluster_joins_a_hub_whose_kube_system_cannot_be_written(bench: &Bench, hub: &Up) {
     let (kubectl, admin) = (hub.kubectl(), hub.data().join("kubeconfig"));
     // As on GKE Autopilot.
     let policy = "
@@ -241,7 +241,7 @@ spec: {policyName: managed, validationActions: [Deny]}";
     });
     let join =
         "join --name west --parent-url https://hub.test --skip-checks --image tombolo:1 --no-node-affinity";
-    let (succeeded, manifests, warnings) = run(&bench, &admin, join);
+    let (succeeded, manifests, warnings) = run(bench, &admin, join);
     assert!(succeeded && !manifests.contains("affinity"), "{warnings}");
     contains(&warnings, &["kube-system", "clusternet-join-west"]);
     kubectl.run("-n clusternet-system get serviceaccount clusternet-join-west");
