@@ -66,11 +66,19 @@ spec:
 ";
 
 #[test]
-fn one_command_delivers_an_application_and_one_removes_it() {
+fn commands_write_what_they_are_asked_to() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "2"]);
+    let up = Up::start(&bench, &["--members=2", "--without=search,pools,console"]);
+    the_everyday_flags_of_kubectl_work(&up);
+    one_command_delivers_an_application_and_one_removes_it(&up);
+    whatever_a_cluster_takes_can_be_applied(&up);
+    // Last, because it leaves a Subscription that is being deleted.
+    commands_do_no_harm(&up);
+}
+
+fn one_command_delivers_an_application_and_one_removes_it(up: &Up) {
     let members = ["member-1", "member-2"].map(|name| up.member(name));
     let has = |member: usize, expected: &str| {
         wait_for(expected, LIMIT, || {
@@ -87,42 +95,42 @@ fn one_command_delivers_an_application_and_one_removes_it() {
         NAMESPACE.to_owned() + &config_map("a"),
         NAMESPACE.to_owned() + &config_map("a") + &config_map("b"),
     );
-    let (apply, before) = ("apply -f - --subscription shop", stored(&up));
-    contains(&run(&up, 2, &format!("{apply} --to="), &two), &["--to-all"]);
-    contains(&run(&up, 2, apply, &two), &["does not exist yet"]);
+    let (apply, before) = ("apply -f - --subscription shop", stored(up));
+    contains(&run(up, 2, &format!("{apply} --to="), &two), &["--to-all"]);
+    contains(&run(up, 2, apply, &two), &["does not exist yet"]);
     contains(
-        &run(&up, 1, "apply -f - --subscription none/shop --to-all", &two),
+        &run(up, 1, "apply -f - --subscription none/shop --to-all", &two),
         &["\"none\" not found"],
     );
     for how in ["client", "server"] {
         contains(
-            &run(&up, 0, &format!("{apply} --to-all --dry-run={how}"), &two),
+            &run(up, 0, &format!("{apply} --to-all --dry-run={how}"), &two),
             &["/shop created ("],
         );
     }
-    assert_eq!(stored(&up), before);
+    assert_eq!(stored(up), before);
 
     let first = format!("{apply} --to clusters.clusternet.io/cluster-name!=member-2");
     contains(
-        &run(&up, 0, &first, &two),
+        &run(up, 0, &first, &two),
         &["subscription.apps.clusternet.io/shop created"],
     );
     has(0, "a b");
     has(1, "");
-    assert_eq!(run(&up, 0, &first, &two).matches("unchanged").count(), 4);
+    assert_eq!(run(up, 0, &first, &two).matches("unchanged").count(), 4);
     up.kubectl()
         .run("patch subs shop --type merge -p '{\"spec\":{\"priority\":7}}'");
-    let spec = get(&up, "subscription shop")["spec"].take();
+    let spec = get(up, "subscription shop")["spec"].take();
     assert_eq!(
         spec["feeds"][0],
         json!({"apiVersion": "v1", "kind": "Namespace", "name": "shop"})
     );
     contains(
-        &run(&up, 1, apply, &(one.clone() + MISSPELT_TEMPLATE)),
+        &run(up, 1, apply, &(one.clone() + MISSPELT_TEMPLATE)),
         &["nothing was changed"],
     );
-    assert_eq!(get(&up, "subscription shop")["spec"], spec);
-    let mistyped = run(&up, 0, &format!("{apply} --to env=nope --dry-run=server"), &one);
+    assert_eq!(get(up, "subscription shop")["spec"], spec);
+    let mistyped = run(up, 0, &format!("{apply} --to env=nope --dry-run=server"), &one);
     contains(
         &mistyped,
         &[
@@ -131,37 +139,37 @@ fn one_command_delivers_an_application_and_one_removes_it() {
         ],
     );
     contains(
-        &run(&up, 0, apply, &one),
+        &run(up, 0, apply, &one),
         &["Warning: ConfigMap shop/b is not in the files"],
     );
     has(0, "a");
     assert_eq!(
-        get(&up, "subscription shop")["spec"]["subscribers"],
+        get(up, "subscription shop")["spec"]["subscribers"],
         spec["subscribers"]
     );
-    run(&up, 0, &format!("{apply} --to-all"), &one);
+    run(up, 0, &format!("{apply} --to-all"), &one);
     has(1, "a");
-    assert_eq!(get(&up, "subscription shop")["spec"]["priority"], 7);
+    assert_eq!(get(up, "subscription shop")["spec"]["priority"], 7);
 
     let other = NAMESPACE.to_owned() + &config_map("c");
-    run(&up, 0, "apply -f - --subscription other --to-all", &other);
+    run(up, 0, "apply -f - --subscription other --to-all", &other);
     has(0, "a c");
     contains(
-        &run(&up, 1, "delete -f - --subscription shpo", &two),
+        &run(up, 1, "delete -f - --subscription shpo", &two),
         &["no template was deleted"],
     );
-    let deleted = run(&up, 0, "delete -f - --subscription default/shop", &two);
+    let deleted = run(up, 0, "delete -f - --subscription default/shop", &two);
     contains(
         &deleted,
         &["namespace/shop kept: subscription \"default/other\" uses it"],
     );
     has(0, "c");
-    a_template_in_use_is_shown_as_terminating(&up);
-    run(&up, 0, "delete subscription other", "");
-    contains(&run(&up, 1, "get subscription other", ""), &["not found"]);
-    run(&up, 0, "delete -f - --ignore-not-found", &other);
-    assert_eq!(stored(&up), before);
-    contains(&run(&up, 0, "apply -f -", &one), &["configmap/a created"]);
+    a_template_in_use_is_shown_as_terminating(up);
+    run(up, 0, "delete subscription other", "");
+    contains(&run(up, 1, "get subscription other", ""), &["not found"]);
+    run(up, 0, "delete -f - --ignore-not-found", &other);
+    assert_eq!(stored(up), before);
+    contains(&run(up, 0, "apply -f -", &one), &["configmap/a created"]);
 }
 
 fn a_template_in_use_is_shown_as_terminating(up: &Up) {
@@ -181,19 +189,14 @@ fn a_template_in_use_is_shown_as_terminating(up: &Up) {
     }
 }
 
-#[test]
-fn commands_do_no_harm() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &["--members", "1"]);
-    dry_runs_store_nothing(&up);
-    unknown_fields_are_refused(&up);
-    diff_is_empty_after_apply_and_masks_secrets(&up);
+fn commands_do_no_harm(up: &Up) {
+    dry_runs_store_nothing(up);
+    unknown_fields_are_refused(up);
+    diff_is_empty_after_apply_and_masks_secrets(up);
     let held = SUBSCRIPTION.replace("{name: typo}", "{name: held, finalizers: [example.com/hold]}");
-    run(&up, 0, "apply -f -", &held);
+    run(up, 0, "apply -f -", &held);
     contains(
-        &run(&up, 1, "delete -f - --timeout 1s", &held),
+        &run(up, 1, "delete -f - --timeout 1s", &held),
         &["example.com/hold"],
     );
 }
@@ -297,23 +300,18 @@ fn diff_is_empty_after_apply_and_masks_secrets(up: &Up) {
     );
 }
 
-#[test]
-fn whatever_a_cluster_takes_can_be_applied() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &["--members", "1"]);
-    exported_objects(&up);
-    one_port_with_two_protocols(&up);
-    custom_objects_with_their_crds(&up);
+fn whatever_a_cluster_takes_can_be_applied(up: &Up) {
+    exported_objects(up);
+    one_port_with_two_protocols(up);
+    custom_objects_with_their_crds(up);
     let roles =
         "{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleList, items: [{metadata: {name: 'a:b'}}]}";
     let file = format!("{roles}\n{}", config_map("beside").replace("shop", "default"));
-    run(&up, 0, "apply -f - --subscription roles --to-all", &file);
+    run(up, 0, "apply -f - --subscription roles --to-all", &file);
     let edited = roles.replace("name: 'a:b'", "name: 'a:b', labels: {new: label}");
-    let plan = run(&up, 1, "plan -f -", &edited);
+    let plan = run(up, 1, "plan -f -", &edited);
     contains(&plan, &["Role default/a:b"]);
-    let explained = run(&up, 0, "explain roles", "");
+    let explained = run(up, 0, "explain roles", "");
     assert!(!(plan + &explained).contains("does not exist"), "{explained}");
 }
 
@@ -410,7 +408,8 @@ fn a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let (hub, child) = (Up::start(&bench, &[]), Up::start(&bench, &[]));
+    let [hub, child] = [(); 2].map(|()| Up::start(&bench, &["--without=search,pools,console"]));
+    a_cluster_that_never_registered_leaves_no_token_behind(&hub, &child);
     let url = hub
         .kubectl()
         .run("config view -o jsonpath={.clusters[0].cluster.server}");
@@ -460,12 +459,30 @@ fn a_cluster_joins_with_full_permissions_shows_its_lost_tunnel_and_leaves() {
     );
 }
 
-#[test]
-fn the_everyday_flags_of_kubectl_work() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &[]);
+/// Its agent never ran, so that nothing in the hub knows it but its tokens.
+fn a_cluster_that_never_registered_leaves_no_token_behind(hub: &Up, child: &Up) {
+    let tokens = || hub.kubectl().run("-n kube-system get secrets -o name");
+    let join = |name: &str| hub.ours(&["join", "--name", name, "--parent-url", "https://127.0.0.1:1"]);
+    join("edge-2");
+    let kept = tokens();
+    let kubeconfig = child.data().join("kubeconfig").display().to_string();
+    for agent_is_there in [true, false] {
+        child
+            .kubectl()
+            .with_input("apply --server-side --force-conflicts -f -", &join("edge-1"));
+        if !agent_is_there {
+            child
+                .kubectl()
+                .run("-n clusternet-system delete deployment clusternet-agent");
+        }
+        hub.ours(&["leave", "--child-kubeconfig", &kubeconfig]);
+        assert_eq!(tokens(), kept, "its token went, and no other");
+        let secrets = child.kubectl().run("-n clusternet-system get secrets -o name");
+        assert!(!secrets.contains("bootstrap"), "{secrets}");
+    }
+}
+
+fn the_everyday_flags_of_kubectl_work(up: &Up) {
     let folder = up.folder.path().join("app");
     std::fs::create_dir_all(folder.join("web")).unwrap();
     let mut web = e2e::deployment("web", 1, 1);
@@ -477,7 +494,7 @@ fn the_everyday_flags_of_kubectl_work() {
     std::fs::write(folder.join("web/notes.yaml"), config_map("notes")).unwrap();
     let run = |code, line: &str| {
         run(
-            &up,
+            up,
             code,
             &format!("-n shop {line}").replace("DIR", folder.to_str().unwrap()),
             "",

@@ -206,7 +206,7 @@ fn the_agent_runs_helm_4_in_pull_mode() {
     let mut member = Member::start(
         &bench,
         "charts-pull",
-        [&[&flag, "--without=search"], &[], &[&flag]],
+        [&[&flag, "--without=search,pools,console"], &[], &[&flag]],
     );
     life_cycle(
         &mut member,
@@ -219,6 +219,7 @@ fn the_agent_runs_helm_4_in_pull_mode() {
         },
     );
     options(&member, &charts);
+    crate::secret_values::no_secret_is_shown(&member, &charts, 0);
 }
 
 #[test]
@@ -235,7 +236,7 @@ fn the_controllers_run_helm_3_in_push_mode() {
     let mut member = Member::start(
         &bench,
         "charts-push",
-        [&[&charts.flag(), "--without=search"], &[], &agent],
+        [&[&charts.flag(), "--without=search,pools,console"], &[], &agent],
     );
     life_cycle(
         &mut member,
@@ -255,6 +256,7 @@ fn the_controllers_run_helm_3_in_push_mode() {
     apply(&hub, &[subscription("hooked", &["hooked"])]);
     until_condition(&hub, "hooked", "Available", &["=True"]);
     member.kubectl.run("-n web get job hooked-hook");
+    crate::secret_values::no_secret_is_shown(&member, &charts, 100);
 }
 
 /// Taking over, permissions, CRDs, the schema, hooks and an atomic upgrade.
@@ -361,7 +363,7 @@ fn a_chart_rolls_out_in_waves_and_bad_ones_hold_up_nothing() {
         &bench,
         &[
             "--members=2",
-            "--without=search",
+            "--without=search,pools,console",
             "--helm-memory-limit=256Mi",
             &charts.flag(),
         ],
@@ -532,7 +534,10 @@ fn a_rollback_by_hand_does_not_cost_another_release_its_object() {
         return;
     };
     let charts = Charts::start(&bench, "helm4");
-    let up = Up::start(&bench, &["--members=1", "--without=search", &charts.flag()]);
+    let up = Up::start(
+        &bench,
+        &["--members=1", "--without=search,pools,console", &charts.flag()],
+    );
     let (hub, member) = (up.kubectl(), up.member("member-1"));
     charts.publish("maps", "1.0.0", None);
     let apply_maps = |name: &str, names: &[&str]| {
@@ -587,4 +592,6 @@ fn a_rollback_by_hand_does_not_cost_another_release_its_object() {
     wait_for("it goes with its release", LIMIT, || {
         member.try_run(holder).err().ok_or("it exists".into())
     });
+
+    crate::whole::a_chart_is_planned_and_rolled_back_with_its_values(&up, &charts);
 }

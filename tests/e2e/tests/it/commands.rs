@@ -8,17 +8,36 @@ use e2e::{Bench, Process, Up, contains, tombolo, wait_for};
 use serde_json::{Value, json};
 
 #[test]
-fn objects_are_chosen_and_printed_as_with_kubectl() {
+fn objects_are_planned_chosen_and_printed() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--demo"]);
+    let up = Up::start(&bench, &["--members=3", "--without=search,pools,console"]);
+    deliver_the_example(&up);
+    a_plan_comes_true(&up);
     lists(&up);
     labels(&up);
     follows(&up);
     reads_kubeconfigs_as_one(&up);
     goes_on_when_nobody_reads(&up);
     deletes(&up);
+}
+
+fn deliver_the_example(up: &Up) {
+    up.ours(&[
+        "clusters",
+        "label",
+        "member-1",
+        "member-2",
+        "member-3",
+        "demo=nginx",
+    ]);
+    crate::apply::run(up, 0, "apply -f -", TEMPLATES);
+    crate::apply::run(up, 0, "apply -f -", SUBSCRIPTION);
+    wait_for("three objects for each member", Duration::from_secs(60), || {
+        let objects = described(up);
+        (objects.len() == 9).then_some(()).ok_or(format!("{objects:#?}"))
+    });
 }
 
 fn lists(up: &Up) {
@@ -193,47 +212,11 @@ fn deletes(up: &Up) {
     );
 }
 
-/// Its agent never ran, so that nothing in the hub knows it but its tokens.
-#[test]
-fn a_cluster_that_never_registered_leaves_no_token_behind() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let (hub, child) = (
-        Up::start(&bench, &["--members", "1"]),
-        Up::start(&bench, &["--members", "1"]),
-    );
-    let tokens = || hub.kubectl().run("-n kube-system get secrets -o name");
-    let join = |name: &str| hub.ours(&["join", "--name", name, "--parent-url", "https://127.0.0.1:1"]);
-    join("edge-2");
-    let kept = tokens();
-    let kubeconfig = child.data().join("kubeconfig").display().to_string();
-    for agent_is_there in [true, false] {
-        child
-            .kubectl()
-            .with_input("apply --server-side --force-conflicts -f -", &join("edge-1"));
-        if !agent_is_there {
-            child
-                .kubectl()
-                .run("-n clusternet-system delete deployment clusternet-agent");
-        }
-        hub.ours(&["leave", "--child-kubeconfig", &kubeconfig]);
-        assert_eq!(tokens(), kept, "its token went, and no other");
-        let secrets = child.kubectl().run("-n clusternet-system get secrets -o name");
-        assert!(!secrets.contains("bootstrap"), "{secrets}");
-    }
-}
-
 const TEMPLATES: &str = include_str!("../../../../examples/nginx/nginx.yaml");
 const SUBSCRIPTION: &str = include_str!("../../../../examples/nginx/subscription.yaml");
 
 /// What a plan says comes true, to the field, and nothing is written before.
-#[test]
-fn a_plan_comes_true() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &["--demo"]);
+fn a_plan_comes_true(up: &Up) {
     let affinity = |more: &str| {
         let selector = "matchExpressions:\n          - {key: clusters.clusternet.io/cluster-name, operator: In, \
                         values: [member-1, member-2]}";
@@ -241,7 +224,7 @@ fn a_plan_comes_true() {
         narrow.replace("metadata:\n", &format!("metadata:\n{more}"))
     };
     let image = TEMPLATES.replace("nginx:1.29", "nginx:1.30");
-    let cluster_namespace = cluster_namespace_of(&up, "member-1");
+    let cluster_namespace = cluster_namespace_of(up, "member-1");
     let replicas = json!({
         "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Localization",
         "metadata": {"namespace": cluster_namespace, "name": "more"},
@@ -265,16 +248,16 @@ fn a_plan_comes_true() {
             "In 1 cluster(s) (member-1):\n  ~ Deployment web/nginx\n      spec.replicas: 2 -> 5\n",
         ),
     ] {
-        comes_true(&up, &edit, summary, told);
+        comes_true(up, &edit, summary, told);
     }
     // It touches the Subscription, and changes no cluster.
-    let (code, text) = plan(&up, &affinity("  annotations: {note: none}\n"), &[]);
+    let (code, text) = plan(up, &affinity("  annotations: {note: none}\n"), &[]);
     contains(&text, &["2 cluster(s) now, 2 after", "Nothing would change."]);
     assert_eq!(code, Some(0), "{text}");
-    let (code, text) = plan(&up, &replicas.to_string(), &["--delete"]);
+    let (code, text) = plan(up, &replicas.to_string(), &["--delete"]);
     contains(&text, &["spec.replicas: 5 -> 2"]);
     assert_eq!(code, Some(1), "{text}");
-    let (code, text) = plan(&up, &SUBSCRIPTION.replace("Replication", "Random"), &[]);
+    let (code, text) = plan(up, &SUBSCRIPTION.replace("Replication", "Random"), &[]);
     contains(
         &text,
         &["cannot apply subscription.apps.clusternet.io/nginx", "Random"],

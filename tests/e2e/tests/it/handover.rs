@@ -106,7 +106,7 @@ impl Fleet {
         }
         let flag = charts.flag();
         let (hub, agent) = (
-            [&flag, "--without=search", "--members=2"],
+            [&flag, "--without=search,pools,console", "--members=2"],
             [mode, &[&flag]].concat(),
         );
         let member = Member::start(bench, name, [&hub, &["--allow-all"], &agent]);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use e2e::helm::Charts;
 use e2e::{Bench, Up, contains, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -20,7 +21,11 @@ fn each_cluster_gets_its_own_value() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "2", "--without", "search,pools"]);
+    let charts = Charts::start(&bench, "helm3");
+    let up = Up::start(
+        &bench,
+        &["--members=2", "--without=search,pools,console", &charts.flag()],
+    );
     let file = up.folder.path().join("app.yaml");
     let run = |verb: &str, text: &str| {
         std::fs::write(&file, text).unwrap();
@@ -111,25 +116,18 @@ fn each_cluster_gets_its_own_value() {
         &["Override default/host is not in the files"],
     );
     has("member-1", r#"{"debug":"on"}"#);
+
+    applies_a_chart_and_a_kustomization(&up, &charts);
 }
 
-#[test]
-fn applies_a_chart_and_a_kustomization() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let charts = e2e::helm::Charts::start(&bench, "helm3");
+fn applies_a_chart_and_a_kustomization(up: &Up, charts: &Charts) {
     charts.publish("web", "1.0.0", None);
     charts.publish("web", "1.1.0", None);
-    let up = Up::start(
-        &bench,
-        &["--members", "1", "--without", "search,pools", &charts.flag()],
-    );
     let write = |name: &str, text: &str| std::fs::write(up.folder.path().join(name), text).unwrap();
     let run = |line: &str| {
-        let mut command = e2e::tombolo(&bench, &Vec::from_iter(line.split(' ')));
+        let mut command = e2e::tombolo(&up.bench, &Vec::from_iter(line.split(' ')));
         command
-            .env("TOMBOLO_KUBECTL", bench.realkube.join("bin/kubectl"))
+            .env("TOMBOLO_KUBECTL", up.bench.realkube.join("bin/kubectl"))
             .current_dir(up.folder.path());
         let output = command.arg("--data-dir").arg(up.data()).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
@@ -149,7 +147,10 @@ fn applies_a_chart_and_a_kustomization() {
     write("b.yaml", "greeting: last");
     write("empty.yaml", "# nothing\n");
     write("list.yaml", "- a\n");
-    let chart = format!("--chart {}/web --subscription web --to-all --version", charts.url);
+    let chart = format!(
+        "--chart {}/web --subscription web --to clusters.clusternet.io/cluster-name=member-1 --version",
+        charts.url
+    );
     contains(
         &run(&format!("apply {chart} 1.0.0 --values list.yaml")),
         &["list.yaml: values must be a map"],

@@ -267,7 +267,7 @@ fn kustomizations_are_applied_by_the_client_and_by_the_server() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &[]);
+    let up = Up::start(&bench, &["--without=search,pools,console"]);
     let kubectl = up.kubectl();
     let with = |verb: &str, folder: &str| kubectl.try_run(&format!("{verb} -k '{DATA}/kustomize/{folder}'"));
     let shown = "get deployment web -o 'jsonpath={.spec.replicas} {..image}'";

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use e2e::helm::{Charts, Member, object, subscription};
-use e2e::{Bench, Up, wait_for};
+use e2e::{Up, wait_for};
 use machinery::json::items;
 use serde_json::{Value, json};
 
@@ -85,38 +85,11 @@ fn release(name: &str, repo: &str, mode: &str, conn: &str) -> [Value; 3] {
     ]
 }
 
-#[test]
-fn the_agent_shows_no_secret_with_helm_4() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let charts = Charts::start(&bench, "helm4");
-    let flag = charts.flag();
-    let member = Member::start(
-        &bench,
-        "secrets-pull",
-        [&[&flag, "--without=search"], &[], &[&flag]],
-    );
-    fail_releases(&member, &charts, 0);
-    refuse_a_secret(&member);
-    assert_hidden(&member);
-}
-
-#[test]
-fn the_controllers_show_no_secret_with_helm_3() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let charts = Charts::start(&bench, "helm3");
-    let push = ["--cluster-sync-mode=Push", "--feature-gates=AppPusher=true"];
-    let member = Member::start(
-        &bench,
-        "secrets-push",
-        [&[&charts.flag(), "--without=search"], &[], &push],
-    );
-    fail_releases(&member, &charts, 100);
-    refuse_a_secret(&member);
-    assert_hidden(&member);
+/// The last step of a test, because it leaves failed releases behind.
+pub(crate) fn no_secret_is_shown(member: &Member, charts: &Charts, seed: usize) {
+    fail_releases(member, charts, seed);
+    refuse_a_secret(member);
+    assert_hidden(member);
 }
 
 fn fail_releases(member: &Member, charts: &Charts, seed: usize) {

@@ -34,7 +34,7 @@ fn a_hub_that_is_its_own_child_keeps_its_templates() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "1"]);
+    let up = Up::start(&bench, &["--members", "1", "--without=search,pools,console"]);
     let kubectl = up.kubectl();
 
     // Whoever leaves before an agent ever ran leaves nothing behind either.

@@ -75,7 +75,7 @@ fn a_broken_version_is_explained_and_rolled_back() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "2"]);
+    let up = Up::start(&bench, &["--members=2", "--without=pools,console"]);
     let kubectl = up.kubectl();
     write_app(&up, "nginx:1", "", "");
     expect(
@@ -163,6 +163,8 @@ fn a_broken_version_is_explained_and_rolled_back() {
     await_member(&up, "get namespace shop --ignore-not-found -o name", "");
     let log = up.process.output();
     assert!(!log.contains("WARN members"), "{log}");
+
+    clusters_are_labeled_and_selected(&up);
 }
 
 fn logs_span_clusters(up: &Up) {
@@ -247,35 +249,30 @@ fn overrides_without_effect_are_shown(up: &Up) {
     eventually(up, "status", 0, &["No problems"]);
 }
 
-#[test]
-fn clusters_are_labeled_and_selected() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &["--members", "2"]);
+fn clusters_are_labeled_and_selected(up: &Up) {
     assert_eq!(up.process.output().matches("member cluster joined").count(), 2);
-    expect(&up, "clusters label member-1 nobody stage=a", 1, &["nobody"]);
-    expect(&up, "clusters -l stage", 0, &["No clusters match"]);
-    expect(&up, "clusters label member-1 stage=a", 0, &["member-1 labeled"]);
-    expect(&up, "clusters label member-1 stage=b", 1, &["--overwrite"]);
-    expect(&up, "clusters label member-2 stage=-", 1, &["member-2"]);
-    expect(&up, "clusters label stage=b", 2, &["--selector"]);
-    expect(&up, "clusters -l a=b=c", 2, &["--selector"]);
+    expect(up, "clusters label member-1 nobody stage=a", 1, &["nobody"]);
+    expect(up, "clusters -l stage", 0, &["No clusters match"]);
+    expect(up, "clusters label member-1 stage=a", 0, &["member-1 labeled"]);
+    expect(up, "clusters label member-1 stage=b", 1, &["--overwrite"]);
+    expect(up, "clusters label member-2 stage=-", 1, &["member-2"]);
+    expect(up, "clusters label stage=b", 2, &["--selector"]);
+    expect(up, "clusters -l a=b=c", 2, &["--selector"]);
     up.ours(&["clusters", "label", "-l", "stage=a", "stage=b", "--overwrite"]);
     let selected = expect(
-        &up,
+        up,
         "clusters -l stage=b --show-labels",
         0,
         &["member-1", "stage=b"],
     );
     assert!(!selected.contains("member-2"), "{selected}");
     expect(
-        &up,
+        up,
         "clusters label member-1 stage- --kubeconfig data/kubeconfig",
         0,
         &["labeled"],
     );
-    expect(&up, "clusters -l stage", 0, &["No clusters match"]);
+    expect(up, "clusters -l stage", 0, &["No clusters match"]);
 
     let server = up
         .kubectl()
@@ -285,12 +282,12 @@ fn clusters_are_labeled_and_selected() {
         server.trim()
     );
     expect(
-        &up,
+        up,
         &format!("{join} env=prod --label a/b=c"),
         0,
         &["--cluster-labels", "env=prod,a/b=c"],
     );
-    expect(&up, &format!("{join} env"), 2, &["KEY=VALUE"]);
+    expect(up, &format!("{join} env"), 2, &["KEY=VALUE"]);
 }
 
 #[test]

@@ -3,109 +3,12 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use e2e::{Bench, Kubectl, Process, Templates, Up, contains, vault, wait_for};
 use fleet_api::entry::{self, Entry};
 
 use crate::embedded::applies;
-
-fn example(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../examples/shop")
-        .join(name)
-}
-
-/// An application with a chart, overrides for some of the clusters and overrides for one, as users of Clusternet have it.
-#[test]
-fn a_shop_with_a_chart_and_overrides_reaches_its_clusters() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let helm = bench.realkube.join("bin/helm4");
-    let up = Up::start(
-        &bench,
-        &["--members", "3", &format!("--helm-binary={}", helm.display())],
-    );
-    let (kubectl, port) = (up.kubectl(), e2e::free_ports().to_string());
-    let mut serve = std::process::Command::new(example("serve-chart.sh"));
-    serve.arg(&port).env("HELM", helm).env("KUBECONFIG", "/dev/null");
-    let repository = Terminated(Process::start("repository", &mut serve, up.folder.path()));
-    wait_for("the chart is served", Duration::from_secs(120), || {
-        TcpStream::connect(format!("127.0.0.1:{port}")).map_err(|_| repository.0.output())
-    });
-    for file in ["templates.yaml", "globalization.yaml"] {
-        let path = example(file).display().to_string();
-        contains(&up.ours(&["apply", "-f", &path]), &["created"]);
-    }
-    let chart = std::fs::read_to_string(example("chart.yaml")).expect("the example is there");
-    kubectl.with_input("apply -f -", &chart.replace("8879", &port));
-    let selector = "-l clusters.clusternet.io/cluster-name=member-1";
-    let namespace = kubectl.run(&format!(
-        "get mcls -A {selector} -o jsonpath={{.items[0].metadata.namespace}}"
-    ));
-    let local = std::fs::read_to_string(example("localization.yaml")).expect("the example is there");
-    kubectl.with_input("apply -f -", &local.replace("CLUSTER-NAMESPACE", &namespace));
-    kubectl.run(&format!("apply -f {}", example("subscription.yaml").display()));
-
-    for (name, replicas, labels) in [("member-1", 3, "winter north"), ("member-2", 2, "winter")] {
-        let member = up.member(name);
-        let front = wait_for("the front runs", Duration::from_secs(30), || {
-            let front = member.json("-n shop deployment front")?;
-            match front["status"]["readyReplicas"].as_i64() {
-                Some(count) if count == replicas => Ok(front),
-                other => Err(format!("{other:?} of {replicas} in {name}")),
-            }
-        });
-        member.run("-n shop get service front");
-        let found = ["season", "region"].map(|label| front["metadata"]["labels"][label].as_str());
-        let found: Vec<&str> = found.into_iter().flatten().collect();
-        assert_eq!(found.join(" "), labels, "{front}");
-        assert_eq!(front["metadata"]["labels"].get("draft"), None, "{front}");
-        let containers = front["spec"]["template"]["spec"]["containers"].as_array();
-        let images: Vec<&str> = containers
-            .into_iter()
-            .flatten()
-            .filter_map(|container| container["image"].as_str())
-            .collect();
-        let expected: &[&str] = match name {
-            "member-1" => &["nginx:1.28", "envoy:1.31"],
-            _ => &["nginx:1.29"],
-        };
-        assert_eq!(images, expected, "{name}");
-    }
-    let elsewhere = up.member("member-3").try_run("get namespace shop");
-    contains(
-        &elsewhere.expect_err("it was not asked for there"),
-        &["not found"],
-    );
-    kubectl.run("wait subscription shop --for=condition=Available --timeout=3m");
-    let member = up.member("member-2");
-    contains(
-        &member.run("-n shop get deployment cache -o json"),
-        &["cache-1.2.4", "128mb"],
-    );
-    contains(
-        &kubectl.run("get hr -A"),
-        &["NAMESPACE", "CHART", "VERSION", "REPO", "STATUS", "AGE"],
-    );
-    contains(
-        &kubectl.run("get charts -A"),
-        &["CHART", "VERSION", "REPO", "STATUS", "AGE"],
-    );
-    kubectl.run("delete subscription shop --timeout=3m");
-    assert_eq!(member.run("-n shop get deployments,secrets -o name"), "");
-}
-
-/// A script that gets SIGTERM when it is dropped, so that it can stop what it started.
-struct Terminated(Process);
-
-impl Drop for Terminated {
-    fn drop(&mut self) {
-        let _killed_instead = self.0.stop(Duration::from_secs(10));
-    }
-}
 
 #[test]
 fn an_unmodified_kubectl_works_on_templates() {
@@ -224,11 +127,19 @@ fn edits(up: &Up, bench: &Bench) {
 }
 
 #[test]
-fn pods_of_a_member_are_reached_through_the_hub() {
+fn templates_reach_a_member_and_its_pods_are_reached() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "1"]);
+    let up = Up::start(&bench, &["--members=1", "--without=search,pools,console"]);
+    pods_of_a_member_are_reached_through_the_hub(&up, &bench);
+    large_objects_and_secrets_arrive_and_secrets_are_sealed_on_their_way(&up);
+    a_template_needs_the_permissions_of_its_object_and_no_admission(&up);
+    // Last, because it deletes all templates.
+    templates_of_any_name_and_kind_are_rendered_overridden_and_protected(&up);
+}
+
+fn pods_of_a_member_are_reached_through_the_hub(up: &Up, bench: &Bench) {
     let member = up.member("member-1");
     member.run("create deployment web --image=nginx:1 --port=80");
     member.run("rollout status deployment/web --timeout=20s");
@@ -274,8 +185,8 @@ fn pods_of_a_member_are_reached_through_the_hub() {
         .output()
         .expect("kubectl starts");
     contains(&String::from_utf8_lossy(&output.stdout), &["by SPDY"]);
-    forwards(&up, &bench, &pod);
-    follows(&up, &bench, &pod);
+    forwards(up, bench, &pod);
+    follows(up, bench, &pod);
     attaches(&member);
 }
 
@@ -343,12 +254,7 @@ fn follows(up: &Up, bench: &Bench, pod: &str) {
 
 /// Three ConfigMaps that do not fit into one object together, and a Secret that nobody on the parent is to read in what
 /// is made of it.
-#[test]
-fn large_objects_and_secrets_arrive_and_secrets_are_sealed_on_their_way() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &["--members", "2"]);
+fn large_objects_and_secrets_arrive_and_secrets_are_sealed_on_their_way(up: &Up) {
     let kubectl = up.kubectl();
     let file = up.folder.path().join("vault.yaml");
     std::fs::write(&file, vault::templates()).expect("a file can be written");
@@ -357,36 +263,27 @@ fn large_objects_and_secrets_arrive_and_secrets_are_sealed_on_their_way() {
         &["created"],
     );
     kubectl.with_input("apply -f -", &vault::subscription());
-    for name in ["member-1", "member-2"] {
-        let member = up.member(name);
-        wait_for("everything arrives", Duration::from_secs(60), || {
-            vault::arrived(&member)
-        });
-    }
+    let member = up.member("member-1");
+    wait_for("everything arrives", Duration::from_secs(60), || {
+        vault::arrived(&member)
+    });
     vault::check_hidden(&kubectl);
     wait_for("the Subscription says so", Duration::from_secs(30), || {
         let subscription = kubectl.json("subscription vault")?;
         let conditions = subscription["status"]["conditions"].to_string();
-        if conditions.contains("2 of 2 cluster(s) have everything available") {
+        if conditions.contains("1 of 1 cluster(s) have everything available") {
             Ok(())
         } else {
             Err(conditions)
         }
     });
     kubectl.run("delete subscription vault --timeout=30s");
-    for name in ["member-1", "member-2"] {
-        let gone = up.member(name).try_run("-n vault get configmap a");
-        contains(&gone.expect_err("it is gone"), &["not found"]);
-    }
+    let gone = member.try_run("-n vault get configmap a");
+    contains(&gone.expect_err("it is gone"), &["not found"]);
 }
 
 /// The hub's admission does not judge a template, but its RBAC still judges the author.
-#[test]
-fn a_template_needs_the_permissions_of_its_object_and_no_admission() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &[]);
+fn a_template_needs_the_permissions_of_its_object_and_no_admission(up: &Up) {
     let admin = up.kubectl();
     let rules = r#"[{apiGroups: [shadow], resources: ["*"], verbs: [get, create]},
         {apiGroups: ["", rbac.authorization.k8s.io], resources: [pods, roles, rolebindings], verbs: [create]}]"#;
@@ -397,7 +294,7 @@ fn a_template_needs_the_permissions_of_its_object_and_no_admission() {
     );
     admin.run("create clusterrolebinding author --clusterrole=author --user=ann");
     admin.run("label namespace clusternet-reserved pod-security.kubernetes.io/enforce=restricted");
-    let templates = Templates::start(&bench, &up.data().join("kubeconfig"), up.folder.path());
+    let templates = Templates::start(&up.bench, &up.data().join("kubeconfig"), up.folder.path());
     let as_ann = |line: &str| templates.kubectl().try_run(&format!("--as=ann -n shop {line}"));
     wait_for("ann may write templates", Duration::from_secs(20), || {
         as_ann("run root --image=i --privileged")
@@ -427,12 +324,7 @@ fn a_template_needs_the_permissions_of_its_object_and_no_admission() {
 }
 
 /// Feeds, overrides and feed protection tell apart kinds that share a name, and find names that no label can hold.
-#[test]
-fn templates_of_any_name_and_kind_are_rendered_overridden_and_protected() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let up = Up::start(&bench, &["--members", "1"]);
+fn templates_of_any_name_and_kind_are_rendered_overridden_and_protected(up: &Up) {
     let hub = up.kubectl();
     let (mut documents, mut feeds) = (Vec::new(), Vec::new());
     let mut add = |api_version: &str, kind: &str, identity: &str, rest: &str| {

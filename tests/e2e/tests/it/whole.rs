@@ -286,7 +286,7 @@ fn a_terminal_is_asked_before_data_is_deleted() {
     let Some(bench) = Bench::find() else {
         return;
     };
-    let up = Up::start(&bench, &["--members", "2"]);
+    let up = Up::start(&bench, &["--members", "2", "--without=search,pools,console"]);
     let (member, whole) = (up.member("member-1"), version(1) + CLAIM);
     run(&up, 0, APPLY, &version(1));
     run(&up, 0, "apply -f - --subscription app --to !retired", &whole);
@@ -359,16 +359,11 @@ fn a_terminal_is_asked_before_data_is_deleted() {
     }
 }
 
-#[test]
-fn a_chart_is_planned_and_rolled_back_with_its_values() {
-    let Some(bench) = Bench::find() else {
-        return;
-    };
-    let charts = Charts::start(&bench, "helm4");
+/// The hub must have no other release.
+pub(crate) fn a_chart_is_planned_and_rolled_back_with_its_values(up: &Up, charts: &Charts) {
     for version in ["1.0.0", "1.1.0"] {
         charts.publish("web", version, None);
     }
-    let up = Up::start(&bench, &["--members", "1", &charts.flag()]);
     let chart = |version: &str| helm::chart("web", &charts.url, &serde_json::json!({"version": version}));
     let with = |version: &str, note: &str| {
         chart(version) + &helm::values("", "web", &serde_json::json!({"note": note}))
@@ -391,27 +386,27 @@ fn a_chart_is_planned_and_rolled_back_with_its_values() {
         });
     };
     let plan = "plan -f - --subscription app --to-all";
-    contains(&run(&up, 1, plan, &chart("1.0.0")), &["+ HelmChart default/web"]);
+    contains(&run(up, 1, plan, &chart("1.0.0")), &["+ HelmChart default/web"]);
     for (version, note) in [("1.0.0", "good"), ("1.1.0", "better"), ("1.1.0", "bad")] {
-        run(&up, 0, APPLY, &with(version, note));
+        run(up, 0, APPLY, &with(version, note));
         await_release(version, note);
     }
     contains(
-        &run(&up, 0, "rollout undo app", ""),
+        &run(up, 0, "rollout undo app", ""),
         &["changed Globalization web", "revision 2"],
     );
     await_release("1.1.0", "better");
-    let planned = run(&up, 1, plan, &with("1.0.0", "good"));
+    let planned = run(up, 1, plan, &with("1.0.0", "good"));
     contains(
         &planned,
         &["spec.version: 1.1.0 -> 1.0.0", "values.note: better -> good"],
     );
     // A range goes back to what it had resolved to.
-    run(&up, 0, APPLY, &with("^1.0", "range"));
+    run(up, 0, APPLY, &with("^1.0", "range"));
     await_release("1.1.0", "range");
     charts.publish("web", "1.2.0", None);
-    run(&up, 0, APPLY, &with("^1.2", "bad"));
+    run(up, 0, APPLY, &with("^1.2", "bad"));
     await_release("1.2.0", "bad");
-    run(&up, 0, "rollout undo app", "");
+    run(up, 0, "rollout undo app", "");
     await_release("1.1.0", "range");
 }

@@ -4,7 +4,6 @@ use e2e::Up;
 use e2e::cli::{eventually, expect};
 use serde_json::{Value, json};
 
-use super::bench;
 use super::revisions::write;
 
 fn deployment(name: &str, fails: bool) -> Value {
@@ -19,21 +18,19 @@ fn deployment(name: &str, fails: bool) -> Value {
     })
 }
 
-#[test]
-fn a_check_of_an_application_counts_only_its_pods() {
-    let up = Up::start(&bench(), &["--members", "1"]);
+pub(super) fn a_check_of_an_application_counts_only_its_pods(up: &Up) {
     let apply = |name: &str, objects: &[Value]| {
-        write(&up, "app.json", objects);
+        write(up, "app.json", objects);
         expect(
-            &up,
+            up,
             &format!("apply -f app.json --subscription {name} --to-all --yes"),
             0,
             &[],
         );
     };
     apply("shop", &[deployment("first", false)]);
-    eventually(&up, "find kind:pod app:shop --strict", 0, &["first-"]);
-    eventually(&up, "find kind:pod --changed-since 1s --strict", 0, &[]);
+    eventually(up, "find kind:pod app:shop --strict", 0, &["first-"]);
+    eventually(up, "find kind:pod --changed-since 1s --strict", 0, &[]);
     let rollout = json!({
         "apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Rollout", "metadata": {"name": "shop", "namespace": "default"},
         "spec": {"subscription": "shop", "successTime": "1h", "checks": [{"query": "app:shop status:CrashLoopBackOff"}]},
@@ -46,13 +43,13 @@ fn a_check_of_an_application_counts_only_its_pods() {
             deployment("second", false),
         ],
     );
-    eventually(&up, "find kind:pod app:shop", 0, &["second-"]);
+    eventually(up, "find kind:pod app:shop", 0, &["second-"]);
     apply("other", &[deployment("other", true)]);
-    eventually(&up, "find app:other status:CrashLoopBackOff", 0, &["other-"]);
+    eventually(up, "find app:other status:CrashLoopBackOff", 0, &["other-"]);
     apply(
         "shop",
         &[rollout, deployment("first", false), deployment("third", true)],
     );
-    let status = eventually(&up, "get rollout shop -o yaml", 0, &["Pod default/third-"]);
+    let status = eventually(up, "get rollout shop -o yaml", 0, &["Pod default/third-"]);
     assert!(!status.contains("other-"), "{status}");
 }

@@ -20,7 +20,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use e2e::cli::{eventually, expect};
+use e2e::cli::eventually;
 use e2e::{Bench, Process, Up, contains, free_ports, tombolo, wait_for};
 
 const PATIENCE: Duration = Duration::from_mins(2);
@@ -68,53 +68,6 @@ fn git(up: &Up, line: &str) {
         .output()
         .unwrap();
     assert!(output.status.success(), "git {line}: {output:?}");
-}
-
-#[test]
-fn commits_are_delivered_from_git() {
-    let up = Up::start(&bench(), &["--members", "1", "--allow-local-sources"]);
-    let commit = |image: &str| {
-        write_app(&up, "deploy/app.yaml", image);
-        git(&up, "-C deploy add .");
-        git(&up, &format!("-C deploy commit -m {image}"));
-    };
-    git(&up, "init -b main deploy");
-    commit("nginx:1");
-    let url = up.folder.path().join("deploy");
-    expect(
-        &up,
-        &format!("source add web --to-all --url {}", url.display()),
-        0,
-        &[],
-    );
-    await_image(&up, "member-1", "nginx:1");
-    commit("nginx:2");
-    expect(&up, "source sync web", 0, &[]);
-    await_image(&up, "member-1", "nginx:2");
-    eventually(&up, "status", 0, &["No problems", "1/1 available"]);
-}
-
-#[test]
-fn a_broken_version_is_reported_and_rolled_back() {
-    let up = Up::start(&bench(), &["--members", "1"]);
-    write_app(&up, "app.yaml", "nginx:1");
-    expect(&up, "apply -f app.yaml --subscription web --to-all", 0, &[]);
-    eventually(&up, "status", 0, &["No problems", "1/1 available"]);
-    let broken = TEMPLATES.replace(
-        "        app: web\n    spec:",
-        "        app: web\n      annotations: {members.tombolo.io/fail: CrashLoopBackOff}\n    spec:",
-    );
-    std::fs::write(up.folder.path().join("app.yaml"), broken).unwrap();
-    expect(&up, "apply -f app.yaml --subscription web", 0, &[]);
-    eventually(
-        &up,
-        "status",
-        1,
-        &["CrashLoopBackOff in Deployment shop/web", "member-1"],
-    );
-    expect(&up, "rollout undo web", 0, &["rolled back to revision 1"]);
-    eventually(&up, "status", 0, &["No problems", "1/1 available"]);
-    await_image(&up, "member-1", "nginx:1");
 }
 
 #[test]
@@ -171,7 +124,7 @@ fn get(port: u16, path: &str) -> std::io::Result<String> {
 
 #[test]
 fn the_edge_proxy_answers_offline() {
-    let mut up = Up::start(&bench(), &[]);
+    let mut up = Up::start(&bench(), &["--without=search,console"]);
     let (folder, port) = (up.folder.path().to_owned(), free_ports());
     std::fs::write(folder.join("node"), up.ours(&["kubeconfig", "--node", "edge-1"])).unwrap();
     let line = format!(

@@ -16,7 +16,7 @@ const NAME: &str = "clusters.clusternet.io/cluster-name";
 
 /// Starts a hub on which `prod` runs `nginx:1` in `member-1`, and `staging` runs `nginx:2` in `member-2`.
 fn start() -> Up {
-    let up = Up::start(&bench(), &["--members", "2"]);
+    let up = Up::start(&bench(), &["--members", "2", "--without=pools,console"]);
     for (name, number) in [("prod", 1), ("staging", 2)] {
         write_app(&up, &format!("{name}.yaml"), &format!("nginx:{number}"));
         let line = format!("apply -f {name}.yaml --subscription {name} --to {NAME}=member-{number}");
@@ -134,6 +134,8 @@ fn each_application_is_planned_changed_undone_and_deleted_alone() {
         &["replicas: 7", "a: b", "c: d", "tier: test"],
     );
     assert_eq!(production(), before);
+    write_app(&up, "staging.yaml", "nginx:2");
+    overrides_and_rollouts_stay_with_their_application(&up);
 
     expect(
         &up,
@@ -157,9 +159,7 @@ fn each_application_is_planned_changed_undone_and_deleted_alone() {
     eventually(&up, "get manifests -A", 0, &["No resources found"]);
 }
 
-#[test]
-fn overrides_and_rollouts_stay_with_their_application() {
-    let up = start();
+fn overrides_and_rollouts_stay_with_their_application(up: &Up) {
     let object = |kind: &str, spec: &str| {
         let group = if kind.ends_with("ization") {
             "clusternet"
@@ -177,13 +177,8 @@ fn overrides_and_rollouts_stay_with_their_application() {
         object("Override", &format!("subscription: prod, {patch}")),
         object("Rollout", &format!("subscription: prod, {waves}")),
     ];
-    write(&up, "extra.yaml", &of_prod.join("\n---\n"));
-    expect(
-        &up,
-        "apply -f prod.yaml -f extra.yaml --subscription prod",
-        0,
-        &[],
-    );
+    write(up, "extra.yaml", &of_prod.join("\n---\n"));
+    expect(up, "apply -f prod.yaml -f extra.yaml --subscription prod", 0, &[]);
     let subscription = "{apiVersion: apps.clusternet.io/v1alpha1, kind: Subscription, metadata: {name: prod}, spec: {feeds: [], subscribers: [{clusterAffinity: {}}]}}";
     for (extra, refusal) in [
         (
@@ -207,10 +202,10 @@ fn overrides_and_rollouts_stay_with_their_application() {
             "would change what subscription \"default/prod\" delivers",
         ),
     ] {
-        write(&up, "extra.yaml", &extra);
+        write(up, "extra.yaml", &extra);
         for (verb, code) in [("plan", 2), ("apply", 1)] {
             expect(
-                &up,
+                up,
                 &format!("{verb} -f staging.yaml -f extra.yaml --subscription staging"),
                 code,
                 &[refusal],
@@ -218,7 +213,7 @@ fn overrides_and_rollouts_stay_with_their_application() {
         }
     }
     write(
-        &up,
+        up,
         "extra.yaml",
         &object(
             "Globalization",
@@ -226,7 +221,7 @@ fn overrides_and_rollouts_stay_with_their_application() {
         ),
     );
     expect(
-        &up,
+        up,
         "apply -f staging.yaml -f extra.yaml --subscription staging",
         0,
         &[],
@@ -234,16 +229,22 @@ fn overrides_and_rollouts_stay_with_their_application() {
 }
 
 #[test]
-fn each_application_has_its_own_helm_chart() {
-    let up = Up::start(&bench(), &[]);
+fn applications_share_names_on_a_hub_without_members() {
+    let up = Up::start(&bench(), &["--without=search,pools,console"]);
+    each_application_has_its_own_helm_chart(&up);
+    the_user_of_one_application_reaches_no_template_of_another(&up);
+    a_command_with_a_subscriptions_kubeconfig_changes_only_that_application(&up);
+}
+
+fn each_application_has_its_own_helm_chart(up: &Up) {
     let apply = |name: &str, version: &str, flags: &str| {
         let chart = format!(
             "{{apiVersion: apps.clusternet.io/v1alpha1, kind: HelmChart, metadata: {{name: web}}, \
              spec: {{repo: 'https://127.0.0.1:1', chart: web, version: {version}, targetNamespace: shop}}}}"
         );
-        write(&up, "chart.yaml", &chart);
+        write(up, "chart.yaml", &chart);
         expect(
-            &up,
+            up,
             &format!("apply -f chart.yaml --subscription {name} --to env={name}{flags}"),
             0,
             &[],
@@ -252,7 +253,7 @@ fn each_application_has_its_own_helm_chart() {
     let versions = || {
         ["prod", "staging", "test"].map(|it| {
             expect(
-                &up,
+                up,
                 &format!("get helmchart web --subscription {it} -o jsonpath={{.spec.version}}"),
                 0,
                 &[],
@@ -266,7 +267,7 @@ fn each_application_has_its_own_helm_chart() {
     apply("test", "3.0.0", " --server-side");
     assert_eq!(
         expect(
-            &up,
+            up,
             "get helmcharts",
             0,
             &["default/prod,default/staging", "default/test"]
@@ -279,34 +280,52 @@ fn each_application_has_its_own_helm_chart() {
     apply("test", "4.0.0", " --server-side");
     assert_eq!(versions(), ["2.0.0", "1.0.0", "4.0.0"]);
     apply("staging", "5.0.0", "");
-    expect(&up, "rollout undo prod", 0, &[]);
+    expect(up, "rollout undo prod", 0, &[]);
     assert_eq!(versions(), ["1.0.0", "5.0.0", "4.0.0"]);
     for name in ["staging", "prod", "test"] {
         expect(
-            &up,
+            up,
             &format!("delete --subscription {name}"),
             0,
             &["helmchart \"web\" deleted"],
         );
     }
-    eventually(&up, "get helmcharts", 0, &["No resources found"]);
+    for kind in ["helmcharts", "subscriptions"] {
+        eventually(up, &format!("get {kind}"), 0, &["No resources found"]);
+    }
 }
 
 #[test]
-fn a_namespace_is_merged_and_a_relabelled_cluster_is_taken_over() {
-    let up = Up::start(&bench(), &["--members", "1"]);
-    eventually(&up, "clusters label member-1 env=staging", 0, &[]);
+fn applications_share_a_member() {
+    let up = Up::start(
+        &bench(),
+        &[
+            "--members",
+            "1",
+            "--allow-local-sources",
+            "--without=pools,console",
+        ],
+    );
+    two_sources_swap_and_edit_objects_in_one_commit(&up);
+    a_namespace_is_merged_and_a_relabelled_cluster_is_taken_over(&up);
+    // These two leave problems behind.
+    a_source_gets_a_commit_after_its_dependency(&up);
+    super::checks::a_check_of_an_application_counts_only_its_pods(&up);
+}
+
+fn a_namespace_is_merged_and_a_relabelled_cluster_is_taken_over(up: &Up) {
+    eventually(up, "clusters label member-1 env=staging", 0, &[]);
     let apply = |name: &str, labels: &str, rest: &str| {
         let namespace =
             format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: shop, labels: {{{labels}}}}}}}");
-        write(&up, "app.yaml", &format!("{rest}\n---\n{namespace}"));
+        write(up, "app.yaml", &format!("{rest}\n---\n{namespace}"));
         let to = if rest.is_empty() {
             "--to-all".to_owned()
         } else {
             format!("--to env={name}")
         };
         expect(
-            &up,
+            up,
             &format!("apply -f app.yaml --subscription {name} {to}"),
             0,
             &[],
@@ -314,7 +333,7 @@ fn a_namespace_is_merged_and_a_relabelled_cluster_is_taken_over() {
     };
     let await_labels = |query: &str| {
         eventually(
-            &up,
+            up,
             &format!("find kind:namespace name:shop {query}"),
             0,
             &["member-1"],
@@ -328,64 +347,62 @@ fn a_namespace_is_merged_and_a_relabelled_cluster_is_taken_over() {
     await_labels("label:tier=staging");
     apply("mesh", "mesh: injected", "");
     await_labels("label:tier=staging label:mesh=injected");
-    eventually(&up, "status", 0, &["No problems"]);
+    eventually(up, "status", 0, &["No problems"]);
     apply(
         "mesh",
         "mesh: ambient, pod-security.kubernetes.io/enforce: privileged",
         "",
     );
     eventually(
-        &up,
+        up,
         "status",
         1,
         &["Namespace shop", "member-1", "belongs to Description"],
     );
     await_labels("label:mesh=ambient label:!pod-security.kubernetes.io/enforce");
-    expect(&up, "delete --subscription mesh", 0, &[]);
+    expect(up, "delete --subscription mesh", 0, &[]);
     await_labels("label:tier=staging label:!mesh");
 
     let uid = || {
         expect(
-            &up,
+            up,
             "find kind:deployment ns:shop -o jsonpath={..metadata.uid}",
             0,
             &["-"],
         )
     };
-    await_image(&up, "member-1", "nginx:2");
+    await_image(up, "member-1", "nginx:2");
     let before = uid();
     apply("prod", "tier: prod", &TEMPLATES.replace("nginx:1.28", "nginx:1"));
-    expect(&up, "clusters label member-1 env=prod --overwrite", 0, &[]);
-    await_image(&up, "member-1", "nginx:1");
+    expect(up, "clusters label member-1 env=prod --overwrite", 0, &[]);
+    await_image(up, "member-1", "nginx:1");
     await_labels("label:tier=prod");
     assert_eq!(uid(), before);
 }
 
-#[test]
-fn two_sources_swap_and_edit_objects_in_one_commit() {
-    let up = Up::start(&bench(), &["--members", "1", "--allow-local-sources"]);
-    git(&up, "init -b main deploy");
+fn two_sources_swap_and_edit_objects_in_one_commit(up: &Up) {
+    git(up, "init -b main deploy");
     let commit = |services: [&str; 2], note: &str| {
         for (source, service) in ["a", "b"].into_iter().zip(services) {
             std::fs::create_dir_all(up.folder.path().join("deploy").join(source)).unwrap();
             let text = format!(
                 "{{apiVersion: v1, kind: Service, metadata: {{name: {service}, labels: {{note: {note}}}}}, spec: {{ports: [{{port: 80}}]}}}}"
             );
-            write(&up, &format!("deploy/{source}/service.yaml"), &text);
+            write(up, &format!("deploy/{source}/service.yaml"), &text);
         }
-        git(&up, "-C deploy add .");
-        git(&up, &format!("-C deploy commit -m {note}"));
+        git(up, "-C deploy add .");
+        git(up, &format!("-C deploy commit -m {note}"));
     };
     let uids = |note: &str| {
         eventually(
-            &up,
+            up,
             &format!("find kind:service label:note={note}"),
             0,
             &["first", "second"],
         );
         ["first", "second"].map(|it| {
             expect(
-                &up,
+                up,
                 &format!("find kind:service name:{it} -o jsonpath={{..metadata.uid}}"),
                 0,
                 &["-"],
@@ -396,7 +413,7 @@ fn two_sources_swap_and_edit_objects_in_one_commit() {
     for source in ["a", "b"] {
         let url = up.folder.path().join("deploy");
         expect(
-            &up,
+            up,
             &format!(
                 "source add {source} --path {source} --to-all --url {}",
                 url.display()
@@ -408,35 +425,33 @@ fn two_sources_swap_and_edit_objects_in_one_commit() {
     let before = uids("before");
     commit(["second", "first"], "after");
     for source in ["a", "b"] {
-        eventually(&up, &format!("source sync {source}"), 0, &["after"]);
+        eventually(up, &format!("source sync {source}"), 0, &["after"]);
     }
     assert_eq!(uids("after"), before);
-    eventually(&up, "status", 0, &["No problems"]);
+    eventually(up, "status", 0, &["No problems"]);
 }
 
-#[test]
-fn a_source_gets_a_commit_after_its_dependency() {
-    let up = Up::start(&bench(), &["--members", "1", "--allow-local-sources"]);
-    git(&up, "init -b main deploy");
+fn a_source_gets_a_commit_after_its_dependency(up: &Up) {
+    git(up, "init -b main stack");
     let commit = |db: &str, app: &str| {
         for (source, value) in [("db", db), ("app", app)] {
-            std::fs::create_dir_all(up.folder.path().join("deploy").join(source)).unwrap();
+            std::fs::create_dir_all(up.folder.path().join("stack").join(source)).unwrap();
             write(
-                &up,
-                &format!("deploy/{source}/a.yaml"),
+                up,
+                &format!("stack/{source}/a.yaml"),
                 &format!(
                     "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {source}}}, data: {{v: {value}}}}}"
                 ),
             );
         }
-        git(&up, "-C deploy add .");
-        git(&up, "-C deploy commit -m change");
+        git(up, "-C stack add .");
+        git(up, "-C stack commit -m change");
     };
     commit("one", "one");
-    let url = up.folder.path().join("deploy");
+    let url = up.folder.path().join("stack");
     for flags in ["db --path db", "app --path app --depends-on db"] {
         expect(
-            &up,
+            up,
             &format!(
                 "source add {flags} --to-all --interval 1h --url {}",
                 url.display()
@@ -447,38 +462,45 @@ fn a_source_gets_a_commit_after_its_dependency() {
     }
     commit("[broken", "two");
     expect(
-        &up,
+        up,
         "source sync app",
         1,
         &["Source default/db", "must apply this revision first"],
     );
-    expect(&up, "get configmap app -o yaml", 0, &["v: one"]);
+    expect(up, "get configmap app -o yaml", 0, &["v: one"]);
     // For the dependency, this commit changes nothing.
     commit("one", "three");
-    eventually(&up, "source sync app", 0, &[]);
-    expect(&up, "source suspend db", 0, &[]);
+    eventually(up, "source sync app", 0, &[]);
+    expect(up, "source suspend db", 0, &[]);
     commit("four", "four");
-    expect(&up, "source sync app", 0, &[]);
-    expect(&up, "get configmap app -o yaml", 0, &["v: four"]);
+    expect(up, "source sync app", 0, &[]);
+    expect(up, "get configmap app -o yaml", 0, &["v: four"]);
 }
 
-#[test]
-fn a_command_with_a_subscriptions_kubeconfig_changes_only_that_application() {
-    let up = start();
+fn a_command_with_a_subscriptions_kubeconfig_changes_only_that_application(up: &Up) {
+    write_app(up, "app.yaml", "nginx:1");
+    for name in ["blue", "green"] {
+        expect(
+            up,
+            &format!("apply -f app.yaml --subscription {name} --to env={name}"),
+            0,
+            &[],
+        );
+    }
     write(
-        &up,
-        "staging.kubeconfig",
-        &up.ours(&["kubeconfig", "--templates", "--subscription", "staging"]),
+        up,
+        "green.kubeconfig",
+        &up.ours(&["kubeconfig", "--templates", "--subscription", "green"]),
     );
     expect(
-        &up,
-        "label namespace shop of=staging --kubeconfig staging.kubeconfig",
+        up,
+        "label namespace shop of=green --kubeconfig green.kubeconfig",
         0,
         &[],
     );
-    for (name, label) in [("staging", "[staging]"), ("prod", "[]")] {
+    for (name, label) in [("green", "[green]"), ("blue", "[]")] {
         let line = format!("get namespace shop --subscription {name} -o jsonpath=[{{.metadata.labels.of}}]");
-        expect(&up, &line, 0, &[label]);
+        expect(up, &line, 0, &[label]);
     }
 }
 
@@ -511,9 +533,7 @@ async fn add_user(up: &Up, user: &str, rules: Value) {
     write(up, user, &kubeconfig.to_string());
 }
 
-#[test]
-fn the_user_of_one_application_reaches_no_template_of_another() {
-    let up = Up::start(&bench(), &["--members", "2"]);
+fn the_user_of_one_application_reaches_no_template_of_another(up: &Up) {
     let files = [
         (
             "prod",
@@ -529,9 +549,9 @@ fn the_user_of_one_application_reaches_no_template_of_another() {
         ),
     ];
     for (name, objects) in &files {
-        super::revisions::write(&up, &format!("{name}.yaml"), objects);
+        super::revisions::write(up, &format!("{name}.yaml"), objects);
         expect(
-            &up,
+            up,
             &format!("apply -f {name}.yaml --subscription {name} --to env={name}"),
             0,
             &[],
@@ -541,8 +561,8 @@ fn the_user_of_one_application_reaches_no_template_of_another() {
     let staging = json!({"apiGroups": ["apps.clusternet.io"], "resources": ["subscriptions"],
         "resourceNames": ["staging"], "verbs": ["get", "patch"]});
     let runtime = Runtime::new().unwrap();
-    runtime.block_on(add_user(&up, "developer", json!([templates, staging])));
-    runtime.block_on(add_user(&up, "librarian", json!([templates])));
+    runtime.block_on(add_user(up, "developer", json!([templates, staging])));
+    runtime.block_on(add_user(up, "librarian", json!([templates])));
     let get = |user: &str, rest: &str| {
         let path = format!("/apis/shadow/v1alpha1/namespaces/default/configmaps{rest}");
         runtime
@@ -577,7 +597,7 @@ fn the_user_of_one_application_reaches_no_template_of_another() {
         "delete configmap only",
     ] {
         expect(
-            &up,
+            up,
             &format!("{line} --kubeconfig developer"),
             1,
             &[r#""prod" is forbidden"#],
@@ -587,19 +607,19 @@ fn the_user_of_one_application_reaches_no_template_of_another() {
 
     // Its own object of that name inherits nothing.
     super::revisions::write(
-        &up,
+        up,
         "more.yaml",
         &[settings("app", "staging"), settings("only", "staging")],
     );
     expect(
-        &up,
+        up,
         "apply -f more.yaml --subscription staging --kubeconfig developer",
         0,
         &[],
     );
     for name in ["staging", "prod"] {
         expect(
-            &up,
+            up,
             &format!("get configmap only --subscription {name} -o yaml"),
             0,
             &[&format!("v: {name}")],

@@ -7,7 +7,7 @@ use fleet_client::{Hub, HubLocation, Namespaces};
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
-use super::{PATIENCE, bench, git};
+use super::{PATIENCE, git, start_fleet};
 
 pub(super) fn settings(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"v": value}})
@@ -102,7 +102,7 @@ fn override_of(subscription: &str, value: &str) -> Value {
 
 #[test]
 fn every_change_is_a_revision_and_nothing_else_is() {
-    let mut up = Up::start(&bench(), &["--members", "2"]);
+    let mut up = start_fleet("2", &[]);
     for (number, value) in [(1, "one"), (2, "two"), (2, "two")] {
         write(
             &up,
@@ -163,12 +163,17 @@ fn every_change_is_a_revision_and_nothing_else_is() {
 }
 
 #[test]
-fn a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it() {
-    let up = Up::start(&bench(), &["--members", "2", "--allow-local-sources"]);
+fn sources_and_teams_have_histories() {
+    let up = start_fleet("2", &[]);
+    a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it(&up);
+    a_teams_member_undoes_its_own_copy_and_its_viewer_reads_only_the_history(&up);
+}
+
+fn a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it(up: &Up) {
     let commit = |file: &str, objects: &[Value], subject: &str| {
-        write(&up, &format!("deploy/{file}"), objects);
-        git(&up, "-C deploy add .");
-        git(&up, &format!("-C deploy commit -m {subject}"));
+        write(up, &format!("deploy/{file}"), objects);
+        git(up, "-C deploy add .");
+        git(up, &format!("-C deploy commit -m {subject}"));
     };
     let commit_app = |value: &str| {
         commit(
@@ -178,11 +183,11 @@ fn a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it() {
         )
     };
     let ready = "get source web -o jsonpath=[{.status.conditions[?(@.type=='Ready')].status}]";
-    git(&up, "init -b main deploy");
+    git(up, "init -b main deploy");
     commit("web/app.yaml", &[settings("app", "one")], "Add");
     let url = up.folder.path().join("deploy");
     expect(
-        &up,
+        up,
         &format!(
             "source add web --path web --to-all --interval 1h --url {}",
             url.display()
@@ -190,7 +195,7 @@ fn a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it() {
         0,
         &[],
     );
-    eventually(&up, ready, 0, &["[True]"]);
+    eventually(up, ready, 0, &["[True]"]);
 
     let waves = json!([{"name": "first", "count": 1}, {"name": "second", "count": 1, "approval": true}]);
     commit(
@@ -205,8 +210,8 @@ fn a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it() {
     commit("README.md", &[], "Explain");
     commit_app("two");
     commit("web/notes.txt", &[], "Typo");
-    expect(&up, "source sync web", 0, &["Typo"]);
-    let newest = history(&up, "web").unwrap().remove(1);
+    expect(up, "source sync web", 0, &["Typo"]);
+    let newest = history(up, "web").unwrap().remove(1);
     let subjects = Vec::from_iter(
         newest["commits"]
             .as_array()
@@ -219,9 +224,9 @@ fn a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it() {
     assert_eq!(subject, "Change (Tester)");
 
     let (name, version) = (format!("2 ({commit})"), &newest["version"].as_str().unwrap()[..8]);
-    await_value(&up, "app", ["two", "one"]);
+    await_value(up, "app", ["two", "one"]);
     eventually(
-        &up,
+        up,
         "status web",
         0,
         &[
@@ -230,50 +235,48 @@ fn a_source_is_ready_with_its_revision_and_names_the_commits_that_touched_it() {
             "Change (Tester); the Source is at",
         ],
     );
-    expect(&up, "explain web", 0, &[&name, "1 (main@"]);
-    expect(&up, ready, 0, &["[False]"]);
+    expect(up, "explain web", 0, &[&name, "1 (main@"]);
+    expect(up, ready, 0, &["[False]"]);
     expect(
-        &up,
+        up,
         &format!("rollout approve web --version {version}"),
         0,
         &[&name],
     );
-    eventually(&up, ready, 0, &["[True]"]);
-    expect(&up, "render web --cluster member-2", 0, &["v: two"]);
+    eventually(up, ready, 0, &["[True]"]);
+    expect(up, "render web --cluster member-2", 0, &["v: two"]);
 
     // Restoring the repository's content blames no commit that has not touched it.
-    write(&up, "edit.yaml", &[settings("app", "edited")]);
-    expect(&up, "apply -f edit.yaml", 0, &[]);
-    expect(&up, "source sync web --force", 0, &[]);
+    write(up, "edit.yaml", &[settings("app", "edited")]);
+    expect(up, "apply -f edit.yaml", 0, &[]);
+    expect(up, "source sync web --force", 0, &[]);
     assert_eq!(
-        await_history(&up, "web", &[1, 2, 3, 4])[3]["commit"],
+        await_history(up, "web", &[1, 2, 3, 4])[3]["commit"],
         newest["commit"]
     );
 
     // After a rollback the clusters are healthy, and do not run the Source's commit.
-    expect(&up, "delete rollout web", 0, &[]);
-    write(&up, "deploy/web/rollout.yaml", &[]);
+    expect(up, "delete rollout web", 0, &[]);
+    write(up, "deploy/web/rollout.yaml", &[]);
     commit_app("three");
-    expect(&up, "source sync web", 0, &[]);
-    eventually(&up, ready, 0, &["[True]"]);
-    expect(&up, "rollout undo web", 0, &[&format!("revision 4 ({commit})")]);
+    expect(up, "source sync web", 0, &[]);
+    eventually(up, ready, 0, &["[True]"]);
+    expect(up, "rollout undo web", 0, &[&format!("revision 4 ({commit})")]);
     eventually(
-        &up,
+        up,
         "get subscription web -o jsonpath=[{.status.observedRevision}]",
         0,
         &["[6]"],
     );
-    eventually(&up, "source list", 0, &["Modified"]);
-    expect(&up, ready, 0, &["[False]"]);
+    eventually(up, "source list", 0, &["Modified"]);
+    expect(up, ready, 0, &["[False]"]);
 }
 
-#[test]
-fn a_teams_member_undoes_its_own_copy_and_its_viewer_reads_only_the_history() {
-    let up = Up::start(&bench(), &["--members", "2"]);
+fn a_teams_member_undoes_its_own_copy_and_its_viewer_reads_only_the_history(up: &Up) {
     let [members, viewers] = ["developer", "viewer"].map(|name| json!([{"kind": "User", "name": name}]));
     let team = json!({"namespaces": ["shop"], "clusterSelector": {}, "members": members, "viewers": viewers});
-    write(&up, "team.yaml", &[own("Team", "shop", &team)]);
-    expect(&up, "create -f team.yaml", 0, &[]);
+    write(up, "team.yaml", &[own("Team", "shop", &team)]);
+    expect(up, "create -f team.yaml", 0, &[]);
     let admin = std::fs::read_to_string(up.data().join("kubeconfig")).unwrap();
     let user = |name: &str| {
         let mut kubeconfig = codec::yaml::parse_one(&admin).unwrap();
@@ -283,55 +286,55 @@ fn a_teams_member_undoes_its_own_copy_and_its_viewer_reads_only_the_history() {
     };
     let [developer, viewer, stranger] = ["developer", "viewer", "stranger"].map(user);
     for (name, member, value) in [("prod", 1, "prod"), ("staging", 2, "one"), ("staging", 2, "two")] {
-        write(&up, "app.yaml", &[settings("app", value)]);
+        write(up, "app.yaml", &[settings("app", value)]);
         let to = format!("--to clusters.clusternet.io/cluster-name=member-{member}");
         eventually(
-            &up,
+            up,
             &format!("apply -f app.yaml --subscription shop/{name} {to} {developer}"),
             0,
             &[],
         );
     }
-    await_value_in(&up, "shop", "app", ["prod", "two"]);
+    await_value_in(up, "shop", "app", ["prod", "two"]);
     let seen = wait_for("the viewer's role", PATIENCE, || {
-        history(&up, &format!("staging {viewer}"))
+        history(up, &format!("staging {viewer}"))
     });
     assert_eq!(
         (&seen[1]["author"], &seen[1]["changes"]),
         (&json!("developer"), &json!(["changed ConfigMap shop/app"]))
     );
     expect(
-        &up,
+        up,
         &format!("rollout undo staging {viewer}"),
         1,
         &["cannot read revision 2", "secrets"],
     );
     expect(
-        &up,
+        up,
         &format!("rollout history staging {stranger}"),
         1,
         &["forbidden"],
     );
     expect(
-        &up,
+        up,
         &format!("rollout undo staging {developer}"),
         0,
         &["to revision 1"],
     );
-    await_value_in(&up, "shop", "app", ["prod", "one"]);
+    await_value_in(up, "shop", "app", ["prod", "one"]);
 
     let mut policy = settings("app", "platform");
     policy["metadata"]["namespace"] = json!("shop");
-    write(&up, "app.yaml", &[policy]);
+    write(up, "app.yaml", &[policy]);
     expect(
-        &up,
+        up,
         "apply -f app.yaml --subscription platform --to clusters.clusternet.io/cluster-name=member-2",
         0,
         &[],
     );
-    await_value_in(&up, "shop", "app", ["prod", "platform"]);
+    await_value_in(up, "shop", "app", ["prod", "platform"]);
     eventually(
-        &up,
+        up,
         "status shop/staging",
         1,
         &["ConfigMap shop/app", "member-2", "platform"],
