@@ -50,7 +50,6 @@ const LONG_TESTS: &[&str] = &[
     // Scenarios that `run` has in the other mode, or on the other kind of hub.
     "charts::the_controllers_run_helm_3_in_push_mode",
     "membership::a_removed_cluster_stays_out_in_push_mode",
-    "secret_values::the_controllers_show_no_secret",
     "templates::an_unmodified_kubectl",
     // The slowest scenarios of features that have shorter ones in `run`.
     "cluster_access::a_cluster_inventory_client",
@@ -61,7 +60,6 @@ const LONG_TESTS: &[&str] = &[
     "first_hour::platforms::a_cluster_joins_a_hub_without",
     "first_hour::recovery::",
     "pools::every_controller_and_webhook",
-    "recovery::a_cluster_leaves_one_hub",
     "rollouts::a_bad_version",
     "search::real_clusters",
     "templates_endpoint::standard_tools",
@@ -83,7 +81,6 @@ const LONG_TESTS: &[&str] = &[
     "first_hour::gitops::from_argocd::",
     "first_hour::gitops::from_flux::",
     "first_hour::gitops::install_hooks::",
-    "first_hour::gitops::migration::",
     "first_hour::gitops::releases::a_failed_test",
     "first_hour::gitops::releases::helm_3",
     "first_hour::gitops::transports::",
