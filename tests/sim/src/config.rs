@@ -27,7 +27,7 @@ pub(crate) enum Scenario {
     GoingBackShort,
     /// Clusters are paused during waves, rollbacks and deletions
     Pause,
-    /// The hub and the agents are killed after each write of an edit whose objects are Payloads
+    /// The hub or the agents are killed after each write of an edit whose objects are Payloads
     Payloads,
     /// Replicas and weights, and then feeds, are edited in quick succession
     PairedEdits,

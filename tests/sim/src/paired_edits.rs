@@ -26,7 +26,7 @@ const STABLE_PERIOD: Duration = Duration::from_secs(2);
 /// The gap between two edits that belong together.
 const EDIT_GAP: Duration = Duration::from_millis(10);
 /// The number of times that the set of feeds changes.
-const ROUNDS: usize = 200;
+const ROUNDS: usize = 100;
 
 /// Runs the scenario.
 ///

@@ -1,4 +1,4 @@
-//! The scenario of an application whose objects are Payloads. The hub, and then all agents, are killed after the first write
+//! The scenario of an application whose objects are Payloads. The hub, or with other seeds all agents, are killed after the first write
 //! of an edit, after the second write of the next edit, and so on until an edit is complete before that. The same goes for
 //! the collection of unused Payloads. The editions alternate, two by two, between the plain and the indexed form.
 
@@ -156,40 +156,52 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
         newest: 0,
     };
     scenario.start().await?;
-    // Each edit leaves at least two Payloads unused.
-    for writes in 1..=2 {
-        let collected = scenario.serial;
-        scenario.edit().await?;
-        scenario.converge().await?;
-        if !scenario.await_writes(writes, COLLECTION_PAUSE).await {
-            return Err("the unused Payloads are not deleted".to_owned());
-        }
-        // What is being collected is needed again at once.
-        scenario.stop(Victim::Hub);
-        scenario.restart(Victim::Hub).await?;
-        scenario.deliver(collected).await?;
-        scenario.converge().await?;
+    // Every 64th seed selects this scenario.
+    if (config.seed / 64).is_multiple_of(2) {
+        scenario.interrupt_collections().await?;
+        scenario.interrupt_edits(Victim::Hub).await
+    } else {
+        scenario.interrupt_edits(Victim::Agents).await
     }
-    for victim in [Victim::Hub, Victim::Agents] {
-        for writes in 1.. {
-            scenario.edit().await?;
-            if !scenario.await_writes(writes, EDIT_PAUSE).await {
-                break;
-            }
-            scenario.stop(victim);
-            if matches!(victim, Victim::Agents) {
-                // An object that no status lists leaves the Description before its agent returns.
-                scenario.edit().await?;
-                tokio::time::sleep(Duration::from_secs(1)).await;
-            }
-            scenario.restart(victim).await?;
-            scenario.converge().await?;
-        }
-    }
-    scenario.converge().await
 }
 
 impl Scenario<'_> {
+    async fn interrupt_collections(&mut self) -> Result<(), String> {
+        // Each edit leaves at least two Payloads unused.
+        for writes in 1..=2 {
+            let collected = self.serial;
+            self.edit().await?;
+            self.converge().await?;
+            if !self.await_writes(writes, COLLECTION_PAUSE).await {
+                return Err("the unused Payloads are not deleted".to_owned());
+            }
+            // What is being collected is needed again at once.
+            self.stop(Victim::Hub);
+            self.restart(Victim::Hub).await?;
+            self.deliver(collected).await?;
+            self.converge().await?;
+        }
+        Ok(())
+    }
+
+    async fn interrupt_edits(&mut self, victim: Victim) -> Result<(), String> {
+        for writes in 1.. {
+            self.edit().await?;
+            if !self.await_writes(writes, EDIT_PAUSE).await {
+                break;
+            }
+            self.stop(victim);
+            if matches!(victim, Victim::Agents) {
+                // An object that no status lists leaves the Description before its agent returns.
+                self.edit().await?;
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            self.restart(victim).await?;
+            self.converge().await?;
+        }
+        self.converge().await
+    }
+
     async fn start(&mut self) -> Result<(), String> {
         let run = &self.run;
         let has_joined = |world: &mut World| invariants::unmet_fleet_goals(world, &run.goal);

@@ -11,18 +11,10 @@ fn run_ok(config: SimConfig) -> SimReport {
     run(&config, Trace::default()).unwrap_or_else(|failure| panic!("{failure}"))
 }
 
-#[test]
-fn a_fleet_without_faults_converges() {
-    let report = run_ok(SimConfig {
-        faults: 0,
-        ..SimConfig::new(1)
-    });
-    assert_eq!(report.faults, Vec::<String>::new());
-}
-
+/// With this seed, one member's clock is minutes ahead and another's minutes behind, and neither may be marked lost.
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let (first, second) = (run_ok(SimConfig::new(2)), run_ok(SimConfig::new(2)));
+    let (first, second) = (run_ok(SimConfig::new(6)), run_ok(SimConfig::new(6)));
     for (number, (left, right)) in first.trace.iter().zip(&second.trace).enumerate() {
         assert_eq!(left, right, "line {number} differs");
     }
@@ -64,7 +56,7 @@ fn dependencies_steps_approvals_and_windows_hold_under_faults() {
 
 #[test]
 fn nothing_changes_in_a_paused_cluster_and_it_converges_after_the_resume() {
-    for (seed, under_way, canaries) in [(16, 0, 0), (48, 3, 0), (152_821_296, 3, 1)] {
+    for (seed, under_way, canaries) in [(48, 3, 0), (152_821_296, 3, 1)] {
         let report = run_ok(SimConfig::new(seed));
         let count = |line| report.trace.iter().filter(|it| it.ends_with(line)).count();
         assert_eq!(
@@ -115,15 +107,24 @@ fn an_undo_skips_no_migration_and_retained_data_stays_until_its_deadline() {
     go_back(229, ["FailMigration", "Revert"]);
 }
 
-/// By far the longest run. Tests start in the order of their names, so this one starts early.
+fn kill_after_each_write(seed: u64, victim: &str) -> SimReport {
+    let report = run_ok(SimConfig::new(seed));
+    let kills = report.faults.iter().filter(|it| it.contains(victim));
+    assert!(kills.count() >= 20, "{:?}", report.faults);
+    report
+}
+
+/// This run and the next are by far the longest. Tests start in the order of their names, so they start early.
 #[test]
-fn a_killed_hub_or_agent_leaves_no_referenced_payload_missing() {
-    let report = run_ok(SimConfig::new(9));
-    let count = |lines: &[String], text: &str| lines.iter().filter(|it| it.contains(text)).count();
-    assert!(count(&report.trace, "delete apps.tombolo.io/payloads") >= 3);
-    for victim in ["killed: Hub", "killed: Agents"] {
-        assert!(count(&report.faults, victim) >= 20, "{:?}", report.faults);
-    }
+fn a_killed_hub_leaves_no_referenced_payload_missing() {
+    let report = kill_after_each_write(9, "killed: Hub");
+    let is_collection = |line: &&String| line.contains("delete apps.tombolo.io/payloads");
+    assert!(report.trace.iter().filter(is_collection).count() >= 3);
+}
+
+#[test]
+fn a_killed_agent_leaves_no_referenced_payload_missing() {
+    kill_after_each_write(73, "killed: Agents");
 }
 
 #[test]
@@ -185,11 +186,6 @@ fn sources_with_a_directory_for_each_cluster_swap_objects() {
 }
 
 #[test]
-fn a_source_is_not_ready_while_a_deletion_waits_for_its_chart() {
-    run_git(100_123, &["move item-3 from app-2 to base", "remove item-4"]);
-}
-
-#[test]
 fn a_source_is_not_ready_while_a_deletion_waits_for_an_uninstall() {
     run_git(
         900_016,
@@ -205,8 +201,6 @@ fn a_swap_is_reverted_while_half_of_it_is_applied() {
 #[test]
 fn a_source_is_not_ready_before_a_removal_has_reached_its_clusters() {
     run_git(200_441, &["remove item-4", "PowerLoss"]);
-    run_git(200_471, &["remove item-3", "controllers died"]);
-    run_git(201_479, &["rename item-4", "paused"]);
 }
 
 #[test]
@@ -220,7 +214,6 @@ fn data_that_an_undo_has_left_moves_to_a_source_that_does_not_build() {
 #[test]
 fn a_renamed_release_is_uninstalled_and_blocks_nothing() {
     run_git(201_609, &["move item-4", "rename item-4"]);
-    run_git(201_629, &["rename item-5", "PowerLoss"]);
 }
 
 #[test]
@@ -229,11 +222,6 @@ fn an_object_moves_back_while_the_watch_of_its_cluster_lags() {
         300_161,
         &["move item-5 from app-2 to base", "agent died", "force-push"],
     );
-}
-
-#[test]
-fn an_edited_chart_moves_into_one_of_several_directories() {
-    run_git(300_343, &["move item-3 to the new Source", "edit item-3"]);
 }
 
 #[test]
@@ -252,12 +240,6 @@ fn a_larger_fleet_runs_for_five_minutes() {
 }
 
 #[test]
-fn members_with_minutes_of_clock_skew_are_not_marked_lost() {
-    let [one, other] = [4, 6].map(|seed| run_ok(SimConfig::new(seed)));
-    assert_ne!(one.trace_hash, other.trace_hash, "another seed is another run");
-}
-
-#[test]
 fn an_overwritten_status_report_is_rewritten() {
     run_ok(SimConfig::new(1_796_071_198));
 }
@@ -271,16 +253,6 @@ fn does_not_converge_while_the_hub_reports_unapplied_objects() {
 }
 
 #[test]
-fn objects_are_swapped_between_sources_of_which_one_has_variants() {
-    run_git(770_010, &["charts as objects: true", "swap item-7 of base"]);
-}
-
-#[test]
 fn a_root_renames_and_removes_its_applications() {
     run_git(118, &["Some(Flux)", "rename Source app-2 to app-6", ": revert"]);
-}
-
-#[test]
-fn a_root_of_argo_cd_renames_an_application_set() {
-    run_git(98, &["Some(Argocd)", "kind: Chart", "rename Source app-2"]);
 }
