@@ -537,7 +537,7 @@ fn deliver_from_git(admin: &e2e::Kubectl) {
     let script = format!(
         "git init -q app && cd app && printf 'apiVersion: v1\\nkind: ConfigMap\\nmetadata: {{name: from-git}}' > map.yaml && git add . && \
          git -c user.name=Tester -c user.email=tester@example.com commit -qm First && \
-         exec $(git --exec-path)/git-daemon --listen=127.0.0.1 --port={port} --export-all --base-path={:?}",
+         exec $(git --exec-path)/git-daemon --reuseaddr --listen=127.0.0.1 --port={port} --export-all --base-path={:?}",
         folder.path()
     );
     let _git = e2e::Process::start(
