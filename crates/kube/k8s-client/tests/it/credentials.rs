@@ -205,7 +205,7 @@ async fn errors_name_the_invalid_field_without_leaking_secrets() {
         (with("tls-server-name", "a b"), "tls-server-name: \"a b\""),
         (
             with("proxy-url", "ftp://u:secret@proxy"),
-            "proxy-url: the URL of \"proxy\" needs",
+            "proxy-url: the URL of \"proxy/\" needs",
         ),
     ];
     let users = [
