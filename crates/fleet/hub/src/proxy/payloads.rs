@@ -14,6 +14,7 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, Uri};
 use k8s_client::{Client, ObjectKey};
 use kube_http::Body;
+use kube_http::query::Query;
 use machinery::{ApiError, meta};
 
 use super::Clusters;
@@ -40,13 +41,13 @@ impl Payloads {
             .find(id)
             .await?
             .ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
-        let description = ObjectKey::new(meta::namespace(&cluster), name);
+        let description = ObjectKey::new(meta::namespace(&cluster), name.as_str());
         let granted = self
             .0
             .granted(&description)
             .await
             .map_err(extension::to_api_error)?;
-        let bytes = self.batch(&granted, prefixes).await?;
+        let bytes = self.batch(&granted, &prefixes).await?;
         let mut response = Response::new(Body::from(bytes));
         response
             .headers_mut()
@@ -85,12 +86,12 @@ fn compress(mut payload: Vec<u8>) -> Vec<u8> {
         .expect("writing to memory cannot fail")
 }
 
-/// Returns a query parameter. Valid names and digests need no percent-encoding.
-fn parameter<'a>(uri: &'a Uri, name: &str) -> Option<&'a str> {
-    let mut pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
+/// Returns a query parameter that has only the characters of names and lists of digests.
+fn parameter(uri: &Uri, name: &str) -> Option<String> {
+    let query = Query::parse(uri.query()?);
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-.,".contains(&byte);
-    let (_, value) = pairs.find(|it| it.0 == name)?;
-    (!value.is_empty() && value.bytes().all(is_allowed)).then_some(value)
+    let value = query.get(name)?;
+    (!value.is_empty() && value.bytes().all(is_allowed)).then(|| value.to_owned())
 }
 
 #[cfg(test)]
@@ -100,6 +101,8 @@ mod tests {
     #[test]
     fn parses_description_name() {
         for (query, expected) in [
+            // kube-apiserver encodes the commas of a query that it forwards.
+            ("?description=ab%2Ccd", Some("ab,cd")),
             ("?description=app-1.x-generic", Some("app-1.x-generic")),
             ("?a=b&description=d", Some("d")),
             ("?description=", None),
@@ -108,7 +111,7 @@ mod tests {
             ("", None),
         ] {
             let uri: Uri = format!("/x{query}").parse().unwrap();
-            assert_eq!(parameter(&uri, "description"), expected, "{query}");
+            assert_eq!(parameter(&uri, "description").as_deref(), expected, "{query}");
         }
     }
 }
